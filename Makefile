@@ -120,9 +120,13 @@ elsewhere: toolchain ## compile cleatctl for Windows and macOS
 test: build peers ## the tests that need only Go: real clusters, the comparison with etcd, a few simulator seeds
 	@bash packaging/dev/test.sh quick '$(TAGS)'
 
+.PHONY: ci
+ci: setup test build peers versions ## `make test`, then the race detector on the daemon, check, and the sessions, crashes and upgrades of real members; installs test tools
+	@bash packaging/dev/test.sh ci '$(TAGS)'
+
 .PHONY: test-all
 test-all: ARCHES = $(shell go env GOHOSTARCH)
-test-all: setup test build peers tools packages versions $(FOR_ROOT) ## `make test`, then all other tests, the race detector, check, elsewhere and as root lab; installs test tools
+test-all: setup ci build peers tools packages $(FOR_ROOT) ## `make ci`, then all other tests, elsewhere and as root lab; installs test tools
 	@[ "$$(id -u)" != 0 ] || sh packaging/dev/setup.sh podman
 	@bash packaging/dev/test.sh rest '$(TAGS)'
 
@@ -191,14 +195,14 @@ compare-failures: setup build peers kube-apiserver ## fail each member of cleat 
 long: ARCHES = $(shell go env GOHOSTARCH)
 long: setup build peers node helm image minio fleet life dapr vitess compare-memory compare-failures ## long comparisons with etcd, also of memory and failures, fleet events, a cluster's life, long leases, many renewals, a soak test, Kubernetes, Dapr and Vitess on cleat, backups in MinIO
 	@$(GO_TEST) ./test/session -long-leases -all-forms -renewals 100
-	@$(GO_TEST) ./backup/s3 -run Bucket -minio
+	@$(GO_TEST) ./internal/backup/s3 -run Bucket -minio
 	@$(GO_TEST) ./test/session -run Bucket -minio
 	@$(GO_TEST) -v ./test/crash -run Disaster_ -minio -backup-every 10s
 	@$(GO_TEST) ./test/compat -every-listener
 	@$(GO_TEST) ./test/compat -v -run Random -ops 1000000
-	@$(GO_TEST) -v ./api -run StopsReading -events 1000000
+	@$(GO_TEST) -v ./daemon/api -run StopsReading -events 1000000
 	@$(GO_TEST) -v ./daemon -run ThousandsOfLeases -leases 100000
-	@$(GO_TEST) -v ./daemon -run CertificateRenewal_FailsNoRequest -lives 34
+	@$(GO_TEST) -v ./daemon -run 'CertificateRenewal_FailsNoRequest|CARotation_FailsNoConnection' -lives 34 -election-timeout 500ms
 	@$(GO_TEST) -v ./daemon -run Soak_ -soak $(or $(SOAK),40000)
 	@$(GO_TEST) -v ./daemon -run FinishesUnderCompactions -compared-keys 1000000 -compaction-interval 5s
 	@$(GO_TEST) -v ./test/crash -run Join_ -keys 2500000 -value 2048

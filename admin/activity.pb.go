@@ -511,7 +511,7 @@ type ClientActivity struct {
 	Watchers      int64                  `protobuf:"varint,3,opt,name=watchers,proto3" json:"watchers,omitempty"`
 	GrantedLeases int64                  `protobuf:"varint,4,opt,name=granted_leases,json=grantedLeases,proto3" json:"granted_leases,omitempty"` // here, that still exist
 	RenewedLeases int64                  `protobuf:"varint,5,opt,name=renewed_leases,json=renewedLeases,proto3" json:"renewed_leases,omitempty"` // here, within their TTL
-	Connections   int64                  `protobuf:"varint,6,opt,name=connections,proto3" json:"connections,omitempty"`                          // open ones with a certificate; always 0 from an older member
+	Connections   int64                  `protobuf:"varint,6,opt,name=connections,proto3" json:"connections,omitempty"`                          // open ones with a certificate
 	Wildcard      bool                   `protobuf:"varint,7,opt,name=wildcard,proto3" json:"wildcard,omitempty"`                                // a wildcard has named the user of one of them, which withholds the role root
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -3062,9 +3062,8 @@ type StatusResponse struct {
 	// what to do: another member was recovered as a new cluster. Empty: it does.
 	Superseded string `protobuf:"bytes,20,opt,name=superseded,proto3" json:"superseded,omitempty"`
 	// incarnation is the ID of this member's present Incarnation.
-	Incarnation uint64 `protobuf:"fixed64,21,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	// backups is missing if the member is too old to report them.
-	Backups *BackupSchedule `protobuf:"bytes,25,opt,name=backups,proto3" json:"backups,omitempty"`
+	Incarnation uint64          `protobuf:"fixed64,21,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	Backups     *BackupSchedule `protobuf:"bytes,25,opt,name=backups,proto3" json:"backups,omitempty"`
 	// partial is set in a response on the client listener. It lacks what only the
 	// administrator of a member's machine may see, such as paths and the cluster key.
 	Partial bool `protobuf:"varint,26,opt,name=partial,proto3" json:"partial,omitempty"`
@@ -3081,10 +3080,8 @@ type StatusResponse struct {
 	// there are none.
 	Trust string `protobuf:"bytes,33,opt,name=trust,proto3" json:"trust,omitempty"`
 	// corrupt is set if this member has found a corrupt file, and runs until its repair.
-	Corrupt bool `protobuf:"varint,34,opt,name=corrupt,proto3" json:"corrupt,omitempty"`
-	// client_tls is missing if the member is too old to report it.
-	ClientTls *ClientTLS `protobuf:"bytes,35,opt,name=client_tls,json=clientTls,proto3" json:"client_tls,omitempty"`
-	// data_format is missing if the member is too old to report it.
+	Corrupt    bool        `protobuf:"varint,34,opt,name=corrupt,proto3" json:"corrupt,omitempty"`
+	ClientTls  *ClientTLS  `protobuf:"bytes,35,opt,name=client_tls,json=clientTls,proto3" json:"client_tls,omitempty"`
 	DataFormat *DataFormat `protobuf:"bytes,36,opt,name=data_format,json=dataFormat,proto3" json:"data_format,omitempty"`
 	// unrestricted_network is set if authentication is off while this member accepts
 	// clients from other machines.
@@ -3633,6 +3630,7 @@ type Notice struct {
 	What          string                 `protobuf:"bytes,2,opt,name=what,proto3" json:"what,omitempty"`
 	Advice        string                 `protobuf:"bytes,3,opt,name=advice,proto3" json:"advice,omitempty"`
 	Fault         bool                   `protobuf:"varint,4,opt,name=fault,proto3" json:"fault,omitempty"` // something fails now; otherwise it is a warning
+	Code          string                 `protobuf:"bytes,5,opt,name=code,proto3" json:"code,omitempty"`    // as in docs/reference/findings.md; empty in the notices of a partial status
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3695,6 +3693,13 @@ func (x *Notice) GetFault() bool {
 	return false
 }
 
+func (x *Notice) GetCode() string {
+	if x != nil {
+		return x.Code
+	}
+	return ""
+}
+
 // BackupSchedule describes a member's scheduled backups.
 type BackupSchedule struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -3708,7 +3713,7 @@ type BackupSchedule struct {
 	// an identity for the present recipients with cleatctl backup verify.
 	IdentityUnproven bool `protobuf:"varint,5,opt,name=identity_unproven,json=identityUnproven,proto3" json:"identity_unproven,omitempty"`
 	// recipients is a fingerprint of backup-recipients, as in the names of bases, or "none".
-	// It is empty if the member makes no backups, or is older.
+	// It is empty if the member makes no backups.
 	Recipients string `protobuf:"bytes,6,opt,name=recipients,proto3" json:"recipients,omitempty"`
 	Keep       string `protobuf:"bytes,7,opt,name=keep,proto3" json:"keep,omitempty"` // backup-keep in a canonical form; empty in a partial status, or without every
 	// foreign_writers are the foreign histories in this member's targets that have grown
@@ -3910,7 +3915,7 @@ type ContinuousBackup struct {
 	Revision      int64                `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"` // the latest restorable one; 0: there is none yet
 	Failure       string               `protobuf:"bytes,5,opt,name=failure,proto3" json:"failure,omitempty"`    // why the last attempt failed; empty: it succeeded
 	Gap           string               `protobuf:"bytes,6,opt,name=gap,proto3" json:"gap,omitempty"`            // the last gap or fork since the member started
-	Keep          *durationpb.Duration `protobuf:"bytes,7,opt,name=keep,proto3" json:"keep,omitempty"`          // missing in a partial status, or if the member is older
+	Keep          *durationpb.Duration `protobuf:"bytes,7,opt,name=keep,proto3" json:"keep,omitempty"`          // missing in a partial status
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4351,7 +4356,7 @@ type AgentUser struct {
 	// problem says why the user's requests fail, or is empty.
 	Problem string `protobuf:"bytes,9,opt,name=problem,proto3" json:"problem,omitempty"`
 	// problem_reason is problem for programs: AGENT_NEEDS_LOGIN if the problem
-	// advises a new login. Older agents leave it empty.
+	// advises a new login.
 	ProblemReason string `protobuf:"bytes,10,opt,name=problem_reason,json=problemReason,proto3" json:"problem_reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6897,8 +6902,7 @@ type Incarnation struct {
 	// refused says why it may not run and ends: "duplicate" or "outdated".
 	Refused string `protobuf:"bytes,9,opt,name=refused,proto3" json:"refused,omitempty"`
 	// silence is for how many nanoseconds the sender has had no report of it, by the
-	// sender's monotonic clock. It is 0 in an incarnation's own report, and from
-	// older versions.
+	// sender's monotonic clock. It is 0 in an incarnation's own report.
 	Silence       int64 `protobuf:"varint,10,opt,name=silence,proto3" json:"silence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7008,7 +7012,9 @@ type IdentifyRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Caller *Incarnation           `protobuf:"bytes,1,opt,name=caller,proto3" json:"caller,omitempty"`
 	// called are the incarnations of the called member that the caller knows.
-	Called        []*Incarnation `protobuf:"bytes,2,rep,name=called,proto3" json:"called,omitempty"`
+	Called []*Incarnation `protobuf:"bytes,2,rep,name=called,proto3" json:"called,omitempty"`
+	// voters are the voters in the caller's raft configuration.
+	Voters        []uint64 `protobuf:"fixed64,3,rep,packed,name=voters,proto3" json:"voters,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7057,12 +7063,21 @@ func (x *IdentifyRequest) GetCalled() []*Incarnation {
 	return nil
 }
 
+func (x *IdentifyRequest) GetVoters() []uint64 {
+	if x != nil {
+		return x.Voters
+	}
+	return nil
+}
+
 type IdentifyResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Called *Incarnation           `protobuf:"bytes,1,opt,name=called,proto3" json:"called,omitempty"`
 	// caller are the incarnations of the calling member that the called one
 	// knows.
-	Caller        []*Incarnation `protobuf:"bytes,2,rep,name=caller,proto3" json:"caller,omitempty"`
+	Caller []*Incarnation `protobuf:"bytes,2,rep,name=caller,proto3" json:"caller,omitempty"`
+	// voters are the voters in the called member's raft configuration.
+	Voters        []uint64 `protobuf:"fixed64,3,rep,packed,name=voters,proto3" json:"voters,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7107,6 +7122,13 @@ func (x *IdentifyResponse) GetCalled() *Incarnation {
 func (x *IdentifyResponse) GetCaller() []*Incarnation {
 	if x != nil {
 		return x.Caller
+	}
+	return nil
+}
+
+func (x *IdentifyResponse) GetVoters() []uint64 {
+	if x != nil {
+		return x.Voters
 	}
 	return nil
 }
@@ -7899,12 +7921,13 @@ const file_admin_proto_rawDesc = "" +
 	"\aissuers\x18\x03 \x03(\v2!.cleat.admin.v1.CertificateIssuerR\aissuers\">\n" +
 	"\x11CertificateIssuer\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x15\n" +
-	"\x06key_id\x18\x02 \x01(\fR\x05keyId\"`\n" +
+	"\x06key_id\x18\x02 \x01(\fR\x05keyId\"t\n" +
 	"\x06Notice\x12\x14\n" +
 	"\x05check\x18\x01 \x01(\tR\x05check\x12\x12\n" +
 	"\x04what\x18\x02 \x01(\tR\x04what\x12\x16\n" +
 	"\x06advice\x18\x03 \x01(\tR\x06advice\x12\x14\n" +
-	"\x05fault\x18\x04 \x01(\bR\x05fault\"\xef\x02\n" +
+	"\x05fault\x18\x04 \x01(\bR\x05fault\x12\x12\n" +
+	"\x04code\x18\x05 \x01(\tR\x04code\"\xef\x02\n" +
 	"\x0eBackupSchedule\x12\x0e\n" +
 	"\x02to\x18\x01 \x01(\tR\x02to\x12/\n" +
 	"\x05every\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05every\x122\n" +
@@ -8166,13 +8189,15 @@ const file_admin_proto_rawDesc = "" +
 	"\x05knows\x18\b \x03(\x06R\x05knows\x12\x18\n" +
 	"\arefused\x18\t \x01(\tR\arefused\x12\x18\n" +
 	"\asilence\x18\n" +
-	" \x01(\x03R\asilence\"{\n" +
+	" \x01(\x03R\asilence\"\x93\x01\n" +
 	"\x0fIdentifyRequest\x123\n" +
 	"\x06caller\x18\x01 \x01(\v2\x1b.cleat.admin.v1.IncarnationR\x06caller\x123\n" +
-	"\x06called\x18\x02 \x03(\v2\x1b.cleat.admin.v1.IncarnationR\x06called\"|\n" +
+	"\x06called\x18\x02 \x03(\v2\x1b.cleat.admin.v1.IncarnationR\x06called\x12\x16\n" +
+	"\x06voters\x18\x03 \x03(\x06R\x06voters\"\x94\x01\n" +
 	"\x10IdentifyResponse\x123\n" +
 	"\x06called\x18\x01 \x01(\v2\x1b.cleat.admin.v1.IncarnationR\x06called\x123\n" +
-	"\x06caller\x18\x02 \x03(\v2\x1b.cleat.admin.v1.IncarnationR\x06caller\"\xb0\x01\n" +
+	"\x06caller\x18\x02 \x03(\v2\x1b.cleat.admin.v1.IncarnationR\x06caller\x12\x16\n" +
+	"\x06voters\x18\x03 \x03(\x06R\x06voters\"\xb0\x01\n" +
 	"\x12RefusedIncarnation\x12\x16\n" +
 	"\x06member\x18\x01 \x01(\x06R\x06member\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\x12\x18\n" +

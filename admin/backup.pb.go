@@ -370,7 +370,7 @@ type VerifyBackupRequest struct {
 	// otherwise the newest snapshot.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// identity is the content of an age identity file. The member neither stores nor logs
-	// it. Older members ignore it.
+	// it.
 	Identity      []byte `protobuf:"bytes,2,opt,name=identity,proto3" json:"identity,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -31,7 +31,7 @@ type ListRequest struct {
 	// An agent sets this to the length of the namespace that it has put before the prefix.
 	// The key that equals the namespace is left out, and patterns do not see the namespace.
 	NamespaceLength uint32 `protobuf:"varint,4,opt,name=namespace_length,json=namespaceLength,proto3" json:"namespace_length,omitempty"`
-	Serializable    bool   `protobuf:"varint,5,opt,name=serializable,proto3" json:"serializable,omitempty"` // as in RangeRequest; older members ignore it
+	Serializable    bool   `protobuf:"varint,5,opt,name=serializable,proto3" json:"serializable,omitempty"` // as in RangeRequest
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }

@@ -11,7 +11,7 @@
 // An older or a newer member must understand every message: fields may be added, but
 // never renumbered or given another meaning.
 //
-// Package admin/server implements the services, except History, Browse and Activity, which
+// Package daemon/adminserver implements the services, except History, Browse and Activity, which
 // are in api; ctl calls them.
 package admin
 

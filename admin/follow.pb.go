@@ -523,7 +523,7 @@ type FollowState struct {
 	// lease_grace is the rest of the time for which inherited leases do not age after a
 	// take-over; absent: none.
 	LeaseGrace *durationpb.Duration `protobuf:"bytes,8,opt,name=lease_grace,json=leaseGrace,proto3" json:"lease_grace,omitempty"`
-	// inventory is absent unless the request asks for it, and in earlier versions.
+	// inventory is absent unless the request asks for it.
 	Inventory *FollowInventory `protobuf:"bytes,9,opt,name=inventory,proto3" json:"inventory,omitempty"`
 	// room is the free space of this member above its reserve, in bytes; 0 while it refuses
 	// growth for any reason, and in earlier versions.

@@ -15,7 +15,7 @@ func (s *StatusResponse) CanCommit(lagging *LagReport) bool {
 }
 
 // NewestLagReport returns the report of the highest term in a status that has those of all
-// members. It is nil during an election and just after it, and under a leader of an older version.
+// members. It is nil during an election and just after it.
 func (s *StatusResponse) NewestLagReport() *LagReport {
 	var newest *Raft
 	for _, m := range s.GetMembers() {

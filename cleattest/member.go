@@ -16,9 +16,9 @@ import (
 
 	"github.com/cleatd/cleat/daemon"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/state"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
-	"github.com/cleatd/cleat/state"
 )
 
 // member is the daemon.Probe of its daemon.

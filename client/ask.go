@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/internal/backoff"
-	"github.com/cleatd/cleat/internal/proxyenv"
 	"github.com/cleatd/cleat/internal/reason"
+	"github.com/cleatd/cleat/internal/rpcerror"
 )
 
 const maxResponseBytes = 1 << 20
@@ -79,7 +79,7 @@ func callCA(ctx context.Context, address, path string, config *tls.Config, q *ca
 	stay := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 	response, err := (&http.Client{Transport: transport, CheckRedirect: stay}).Do(request)
 	if err != nil {
-		explained := proxyenv.Explain(address, fmt.Errorf("ask %s: %w", address, err))
+		explained := rpcerror.ExplainProxy(address, fmt.Errorf("ask %s: %w", address, err))
 		if errors.Is(err, syscall.ECONNREFUSED) {
 			return caResponse{}, reason.Wrap(reason.ConnectionRefused, explained)
 		}

@@ -20,8 +20,6 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/cleatd/cleat/internal/certificate"
-	"github.com/cleatd/cleat/internal/pemtext"
-	"github.com/cleatd/cleat/internal/servercheck"
 )
 
 // The files of a bundle. The key and its certificate are one file, so that they
@@ -172,7 +170,7 @@ func (b *Bundle) Of(token string) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	roots, err := pemtext.Certificates(text)
+	roots, err := certificate.ParsePEM(text)
 	return err == nil && slices.ContainsFunc(roots, func(c *x509.Certificate) bool { return sha256.Sum256(c.Raw) == digest }), err
 }
 
@@ -205,7 +203,7 @@ func (b *Bundle) TLS() *tls.Config {
 // They check the name or address that was dialed, and call [Bundle.CheckServer] as for a
 // chosen endpoint.
 func (b *Bundle) Credentials() credentials.TransportCredentials {
-	return servercheck.Credentials(&reloadingCredentials{files: b.files, member: true}, func(leaf *x509.Certificate) error { return b.CheckServer(leaf, true) })
+	return certificate.CheckServer(&reloadingCredentials{files: b.files, member: true}, func(leaf *x509.Certificate) error { return b.CheckServer(leaf, true) })
 }
 
 // RenewAt returns when the certificate should be renewed: at a random point between

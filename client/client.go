@@ -35,13 +35,12 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"os"
 	"sync"
 
 	"google.golang.org/grpc/credentials"
 
 	"github.com/cleatd/cleat/internal/certificate"
-	"github.com/cleatd/cleat/internal/pemtext"
+	"github.com/cleatd/cleat/internal/usertext"
 )
 
 // ErrNoCertificates means that a file contains no CA certificate in PEM.
@@ -122,12 +121,12 @@ func (c Config) readPair() (*tls.Certificate, error) {
 	if c.Cert == "" && c.Key == "" {
 		return &tls.Certificate{}, nil
 	}
-	cert, certErr := os.ReadFile(c.Cert)
-	key, keyErr := os.ReadFile(c.Key)
+	cert, certErr := readPEM(c.Cert)
+	key, keyErr := readPEM(c.Key)
 	err := cmp.Or(certErr, keyErr)
 	var pair tls.Certificate
 	if err == nil {
-		pair, err = tls.X509KeyPair(pemtext.Normalize(cert), pemtext.Normalize(key))
+		pair, err = tls.X509KeyPair(cert, key)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read certificate %s and key %s: %w", c.Cert, c.Key, err)
@@ -135,17 +134,29 @@ func (c Config) readPair() (*tls.Certificate, error) {
 	return &pair, nil
 }
 
+func readPEM(path string) ([]byte, error) {
+	text, err := usertext.ReadFileUpTo(path, usertext.MaxSmallFile)
+	if err != nil {
+		return nil, err
+	}
+	text, err = certificate.Check(text)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	return text, nil
+}
+
 func (c Config) readRoots() (*x509.CertPool, error) {
 	if c.CACert == "" {
 		return nil, nil
 	}
-	text, err := os.ReadFile(c.CACert)
+	text, err := usertext.ReadFileUpTo(c.CACert, usertext.MaxSmallFile)
 	if err != nil {
 		return nil, fmt.Errorf("read CA bundle: %w", err)
 	}
 	roots := x509.NewCertPool()
-	if !roots.AppendCertsFromPEM(pemtext.Normalize(text)) {
-		_, why := pemtext.Certificates(text)
+	if checked, err := certificate.Check(text); err != nil || !roots.AppendCertsFromPEM(checked) {
+		_, why := certificate.ParsePEM(text)
 		return nil, fmt.Errorf("read CA bundle %s: %w: %w", c.CACert, ErrNoCertificates, why)
 	}
 	return roots, nil

@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/internal/certificate"
-	"github.com/cleatd/cleat/internal/pemtext"
 )
 
 // bundle writes a context's bundle for a user, with a CA of its own.
@@ -225,7 +224,7 @@ func TestBundle_AddressesOfOtherMembers(t *testing.T) {
 func TestMemberTLS_RefusesServersThatAreNotMembers(t *testing.T) {
 	ca := newAuthority(t)
 	text, _ := ca.issue(t, "server")
-	chain, err := pemtext.Certificates(text)
+	chain, err := certificate.ParsePEM(text)
 	if err != nil {
 		t.Fatal(err)
 	}

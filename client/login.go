@@ -19,7 +19,6 @@ import (
 
 	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/internal/durable"
-	"github.com/cleatd/cleat/internal/pemtext"
 )
 
 const clientPort = "2379"
@@ -74,7 +73,7 @@ func findRoot(ctx context.Context, address string, digest [sha256.Size]byte) (*x
 	if err != nil {
 		return nil, err
 	}
-	roots, err := pemtext.Certificates([]byte(got.Roots))
+	roots, err := certificate.ParsePEM([]byte(got.Roots))
 	if err != nil {
 		return nil, fmt.Errorf("%w: the roots of %s: %w", ErrCluster, address, err)
 	}
@@ -96,11 +95,11 @@ func memberTLS(roots *x509.CertPool) *tls.Config {
 
 // save verifies the response before it replaces the bundle.
 func (b *Bundle) save(a bundleInfo, got caResponse, key *ecdsa.PrivateKey, trusted *x509.CertPool) error {
-	chain, err := pemtext.Certificates([]byte(got.Chain))
+	chain, err := certificate.ParsePEM([]byte(got.Chain))
 	if err != nil {
 		return fmt.Errorf("%w: the certificate in the response: %w", ErrCluster, err)
 	}
-	roots, err := pemtext.Certificates([]byte(got.Roots))
+	roots, err := certificate.ParsePEM([]byte(got.Roots))
 	if err != nil {
 		return fmt.Errorf("%w: the roots in the response: %w", ErrCluster, err)
 	}

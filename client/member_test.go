@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/internal/certificate"
-	"github.com/cleatd/cleat/internal/testsupport/testca"
+	"github.com/cleatd/cleat/test/support/testca"
 )
 
 func TestCheckServer_AcceptsAProxyAtTheGuessedEndpoint(t *testing.T) {

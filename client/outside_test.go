@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/cleatd/cleat/internal/certificate"
-	"github.com/cleatd/cleat/internal/testsupport/testca"
+	"github.com/cleatd/cleat/test/support/testca"
 )
 
 // asksForMember reports whether the client's hello asks for the member's certificate.

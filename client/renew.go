@@ -16,7 +16,6 @@ import (
 
 	"github.com/cleatd/cleat/internal/backoff"
 	"github.com/cleatd/cleat/internal/certificate"
-	"github.com/cleatd/cleat/internal/pemtext"
 )
 
 const (
@@ -63,7 +62,7 @@ func (b *Bundle) Renew(ctx context.Context) error {
 	if now := b.Certificate(); !now.Equal(leaf) {
 		return nil
 	}
-	roots, err := pemtext.Certificates([]byte(got.Roots)) // from a member that the old roots verified
+	roots, err := certificate.ParsePEM([]byte(got.Roots)) // from a member that the old roots verified
 	if err != nil {
 		return fmt.Errorf("%w: the roots in the response: %w", ErrCluster, err)
 	}
@@ -217,7 +216,7 @@ func (b *Bundle) Refresh(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	roots, err := pemtext.Certificates([]byte(got.Roots))
+	roots, err := certificate.ParsePEM([]byte(got.Roots))
 	if err != nil {
 		return fmt.Errorf("%w: the roots in the response: %w", ErrCluster, err)
 	}

@@ -11,9 +11,8 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/cleatd/cleat/ctl/internal/cmdline"
-	"github.com/cleatd/cleat/ctl/internal/ctltest"
-	"github.com/cleatd/cleat/ctl/internal/failure"
+	"github.com/cleatd/cleat/ctl/cmdline"
+	"github.com/cleatd/cleat/test/support/ctltest"
 )
 
 func TestFlags_RepeatedValueIsKeptOrRefused(t *testing.T) {
@@ -68,7 +67,7 @@ func TestFlags_LastValueOverrides(t *testing.T) {
 
 func TestFlags_RefusalOfARepeatHidesTheValues(t *testing.T) {
 	code, _, stderr := ctltest.Run(t, "join", "--token", "secret1", "--token", "secret2", "host")
-	if code != failure.ExitUsage || !strings.Contains(stderr, "--token is repeated") || strings.Contains(stderr, "secret") {
+	if code != cmdline.ExitUsage || !strings.Contains(stderr, "--token is repeated") || strings.Contains(stderr, "secret") {
 		t.Errorf("exit code %d: %s", code, stderr)
 	}
 }
@@ -80,7 +79,7 @@ func TestFlags_OverriddenClusterIsReported(t *testing.T) {
 		"--socket a version --socket a":              "",
 		"--user a:secret version --user b -w=simple": "",
 	} {
-		if code, _, stderr := ctltest.Run(t, strings.Fields(line)...); code != failure.ExitOK || stderr != want {
+		if code, _, stderr := ctltest.Run(t, strings.Fields(line)...); code != cmdline.ExitOK || stderr != want {
 			t.Errorf("%s: exit code %d, %q, want %q", line, code, stderr, want)
 		}
 	}

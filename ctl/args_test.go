@@ -16,10 +16,9 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/cleatd/cleat/ctl/internal/cmdline"
-	"github.com/cleatd/cleat/ctl/internal/ctltest"
-	"github.com/cleatd/cleat/ctl/internal/failure"
-	"github.com/cleatd/cleat/internal/testsupport/unraced"
+	"github.com/cleatd/cleat/ctl/cmdline"
+	"github.com/cleatd/cleat/test/support/ctltest"
+	"github.com/cleatd/cleat/test/support/unraced"
 )
 
 // leaves returns the commands without subcommands, by their full names.
@@ -266,7 +265,7 @@ func TestFlags_LettersOfUnixToolsLeaveOthersAlone(t *testing.T) {
 }
 
 func TestFlags_VersionDoesNotReplaceACommand(t *testing.T) {
-	for line, want := range map[string]int{"grep -v a": failure.ExitUsage, "apply a -v": failure.ExitUsage, "put -v -- k v": failure.ExitUsage, "-v": failure.ExitOK, "version -v": failure.ExitOK, "get --version": failure.ExitOK} {
+	for line, want := range map[string]int{"grep -v a": cmdline.ExitUsage, "apply a -v": cmdline.ExitUsage, "put -v -- k v": cmdline.ExitUsage, "-v": cmdline.ExitOK, "version -v": cmdline.ExitOK, "get --version": cmdline.ExitOK} {
 		if got := Main(strings.Fields("cleatctl "+line), nil, io.Discard, io.Discard); got != want {
 			t.Errorf("cleatctl %s: exit code %d, want %d", line, got, want)
 		}
@@ -310,7 +309,7 @@ func TestEnumeratedValues_InAnyCase(t *testing.T) {
 		"cert list --profile Client", "cert revoke a --reason keyCompromise", "cert revoke a --reason Key-Compromise", "audit --act Issue",
 	} {
 		args := append(strings.Split(line, " "), "--socket", filepath.Join(t.TempDir(), "none"))
-		if code, _, stderr := ctltest.Run(t, args...); code != failure.ExitFailed || !strings.Contains(stderr, "does not exist") {
+		if code, _, stderr := ctltest.Run(t, args...); code != cmdline.ExitFailed || !strings.Contains(stderr, "does not exist") {
 			t.Errorf("%q: exit code %d, stderr %q", line, code, stderr)
 		}
 	}
@@ -401,7 +400,7 @@ func TestUsageErrors_ExitWithCode2(t *testing.T) {
 		t.Run(c.line, func(t *testing.T) {
 			var stdout, stderr bytes.Buffer
 			code := Main(append([]string{"cleatctl"}, strings.Fields(c.line)...), strings.NewReader(""), &stdout, &stderr)
-			if code != failure.ExitUsage || stdout.Len() > 0 || !strings.Contains(stderr.String(), c.want) || !strings.HasPrefix(stderr.String(), "cleatctl: ") {
+			if code != cmdline.ExitUsage || stdout.Len() > 0 || !strings.Contains(stderr.String(), c.want) || !strings.HasPrefix(stderr.String(), "cleatctl: ") {
 				t.Fatalf("exit code %d, stdout %q, stderr %q; want 2, none, and %q", code, &stdout, &stderr, c.want)
 			}
 		})
@@ -410,8 +409,8 @@ func TestUsageErrors_ExitWithCode2(t *testing.T) {
 
 func TestFlags_VersionDoesNotPassForASuccess(t *testing.T) {
 	for _, line := range []string{"endpoint health -v", "defrag -v", "auth enable -v", "txn -v", "get k --version 3"} {
-		if got := Main(strings.Fields("cleatctl "+line), nil, io.Discard, io.Discard); got != failure.ExitUsage {
-			t.Errorf("cleatctl %s: exit code %d, want %d", line, got, failure.ExitUsage)
+		if got := Main(strings.Fields("cleatctl "+line), nil, io.Discard, io.Discard); got != cmdline.ExitUsage {
+			t.Errorf("cleatctl %s: exit code %d, want %d", line, got, cmdline.ExitUsage)
 		}
 	}
 }

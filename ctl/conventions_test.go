@@ -13,8 +13,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
-	"github.com/cleatd/cleat/ctl/internal/ctltest"
-	"github.com/cleatd/cleat/ctl/internal/failure"
+	"github.com/cleatd/cleat/ctl/cmdline"
+	"github.com/cleatd/cleat/test/support/ctltest"
 )
 
 // These are the conventions of CONTRIBUTING.md that need no member. test/session has the others.
@@ -152,7 +152,7 @@ func (c conventionCheck) suggestions() {
 
 func (c conventionCheck) refuses(want string, line ...string) {
 	c.Helper()
-	if code, _, stderr := ctltest.Run(c.T, line...); code != failure.ExitUsage || !strings.Contains(stderr, want) {
+	if code, _, stderr := ctltest.Run(c.T, line...); code != cmdline.ExitUsage || !strings.Contains(stderr, want) {
 		c.Errorf("%q: exit code %d, %q, want %q", line, code, stderr, want)
 	}
 }
@@ -187,7 +187,7 @@ func TestPrefix_DoubtfulLineIsRefused(t *testing.T) {
 		"compaction 5 --at 5", "compaction --at=", "endpoint hashkv --at 5 --rev 5", "undo a --at 1 --to 2",
 	} {
 		code, _, stderr := ctltest.Run(t, append([]string{"--socket=/nonexistent"}, strings.Split(line, " ")...)...)
-		if code != failure.ExitUsage {
+		if code != cmdline.ExitUsage {
 			t.Errorf("%q: exit code %d, %s", line, code, stderr)
 		}
 	}
@@ -211,7 +211,7 @@ func TestSuggestions(t *testing.T) {
 		"get a --keys":     `has no flag --keys: did you mean --key or --keys-only? `,
 		"put a -4":         "unknown flag -4: see --help; put --",
 	} {
-		if code, _, stderr := ctltest.Run(t, strings.Fields(line)...); code != failure.ExitUsage || !strings.Contains(stderr, want) {
+		if code, _, stderr := ctltest.Run(t, strings.Fields(line)...); code != cmdline.ExitUsage || !strings.Contains(stderr, want) {
 			t.Errorf("%s: exit code %d, %q, want %q", line, code, stderr, want)
 		}
 	}

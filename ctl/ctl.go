@@ -9,32 +9,22 @@
 // invalid command line, which is detected before anything is changed.
 //
 // This package only assembles the application. Each group of "cleatctl --help" is a
-// package in internal/command, and no group imports another. They share these packages
-// in internal, each of which imports only those above it:
+// package in command, and no group imports another. They share these packages, each of
+// which imports only those above it:
 //
-//	cmdline   global flags, the order of arguments, usage errors
-//	terminal  notes, prompts and progress
+//	cmdline   global flags, the order of arguments, error messages and exit codes
+//	terminal  notes, prompts, progress and tables
 //	output    results in each format, and output files
-//	failure   error messages with hints, and exit codes
-//	grant     the advice after "permission denied"
 //	connect   the choice of a member, the connection, and why it fails
-//	timeline  revisions that are named by a time or a backup
 //
-// Other packages in internal each have a subject that few commands share:
+// Each remaining package implements the command that it is named after, or has code that
+// a few commands share:
 //
-//	activity, locks          clients' rates and lock queues, from the members' reports
-//	clusterpin               keeping a long-running command with its cluster
-//	edit                     the rules for a value that comes back from an editor
-//	guarded                  writes that fail after a concurrent change
-//	job                      running the command of lock, and stopping its descendants
-//	keyfile, plan, linediff  a prefix as a file; the differences of keys, and of lines
-//	kubeapi, kubevalue       calls to Kubernetes from a pod; decoding its objects
-//	ui                       the web page and its server
-//
-// The packages directly below ctl hold the logic of the commands of their names.
-//
-// This is an implementation package. The supported Go API is client, cleattest
-// and the protocols.
+//	activity  clients' rates and lock queues, from the members' reports
+//	keyfile   a prefix as a file
+//	kube      calls to Kubernetes from a pod; decoding its objects
+//	plan      the differences of keys, and writes that fail after a concurrent change
+//	shell     running the commands that users give to lock, render and register
 package ctl
 
 import (
@@ -42,12 +32,10 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/cleatd/cleat/ctl/internal/cmdline"
-	"github.com/cleatd/cleat/ctl/internal/connect"
-	"github.com/cleatd/cleat/ctl/internal/failure"
-	"github.com/cleatd/cleat/ctl/internal/job"
+	"github.com/cleatd/cleat/ctl/cmdline"
+	"github.com/cleatd/cleat/ctl/connect"
+	"github.com/cleatd/cleat/ctl/shell"
 	"github.com/cleatd/cleat/internal/buildinfo"
-	"github.com/cleatd/cleat/internal/duration"
 )
 
 // Version and Commit are this build's. The linker sets them, or package main.
@@ -59,16 +47,15 @@ var (
 // Main runs one command line, args[0] being the program's name, and returns
 // the process's exit code.
 func Main(args []string, stdin io.Reader, stdout, stderr io.Writer) int {
-	if len(args) == 1 && args[0] == job.GuardName {
-		return failure.Print(stderr, job.Guard())
+	if len(args) == 1 && args[0] == shell.GuardName {
+		return cmdline.PrintError(stderr, shell.Guard())
 	}
-	duration.ApplyTZ()
 	app := newApp(stdin, stdout, stderr)
 	line, err := cmdline.Reorder(app, args)
 	if err == nil {
 		err = app.Run(line)
 	}
-	return failure.Print(stderr, err)
+	return cmdline.PrintError(stderr, err)
 }
 
 // App describes the command line, for the manual.
@@ -86,7 +73,7 @@ func newApp(stdin io.Reader, stdout, stderr io.Writer) *cli.App {
 		Before:               cmdline.ApplyEnvironment,
 		HideHelpCommand:      true,
 		EnableBashCompletion: true,
-		ExitErrHandler:       func(*cli.Context, error) {}, // failure.Print decides the exit code
+		ExitErrHandler:       func(*cli.Context, error) {}, // cmdline.PrintError decides the exit code
 		OnUsageError:         cmdline.ExplainUsageError,
 		Action:               unknownCommand,
 	}

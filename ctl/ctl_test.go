@@ -8,7 +8,7 @@ import (
 
 	"github.com/rogpeppe/go-internal/testscript"
 
-	"github.com/cleatd/cleat/ctl/internal/ctltest"
+	"github.com/cleatd/cleat/test/support/ctltest"
 )
 
 // TestMain lets the test binary run as cleatctl in the scripts.

@@ -13,12 +13,11 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/cleatd/cleat/ctl/internal/cmdline"
-	"github.com/cleatd/cleat/ctl/internal/connect"
-	"github.com/cleatd/cleat/ctl/internal/ctltest"
-	"github.com/cleatd/cleat/ctl/internal/failure"
-	"github.com/cleatd/cleat/ctl/internal/terminal"
-	"github.com/cleatd/cleat/internal/testsupport/unraced"
+	"github.com/cleatd/cleat/ctl/cmdline"
+	"github.com/cleatd/cleat/ctl/connect"
+	"github.com/cleatd/cleat/ctl/terminal"
+	"github.com/cleatd/cleat/test/support/ctltest"
+	"github.com/cleatd/cleat/test/support/unraced"
 )
 
 func TestEnvironment_CLEATCTLOverridesETCDCTL(t *testing.T) {
@@ -48,7 +47,7 @@ func TestEnvironment_CLEATCTLOverridesETCDCTL(t *testing.T) {
 func TestEnvironment_InvalidVariableIsNamed(t *testing.T) {
 	t.Setenv("ETCDCTL_DIAL_TIMEOUT", "soon")
 	code, _, stderr := ctltest.Run(t, "get", "a")
-	if code != failure.ExitUsage || !strings.Contains(stderr, `invalid value ETCDCTL_DIAL_TIMEOUT="soon" for --dial-timeout`) {
+	if code != cmdline.ExitUsage || !strings.Contains(stderr, `invalid value ETCDCTL_DIAL_TIMEOUT="soon" for --dial-timeout`) {
 		t.Fatalf("exit code %d, stderr %s", code, stderr)
 	}
 }
@@ -73,7 +72,7 @@ func TestSwitches_AcceptTheUsualWords(t *testing.T) {
 			t.Errorf("%s: %s, %v", word, got, err)
 		}
 	}
-	if code, _, stderr := ctltest.Run(t, "get", "a", "--hex=maybe"); code != failure.ExitUsage || !strings.Contains(stderr, `--hex "maybe" is not true or false`) {
+	if code, _, stderr := ctltest.Run(t, "get", "a", "--hex=maybe"); code != cmdline.ExitUsage || !strings.Contains(stderr, `--hex "maybe" is not true or false`) {
 		t.Errorf("exit code %d, %s", code, stderr)
 	}
 }
@@ -98,7 +97,7 @@ func TestSecondsFlags_AcceptDurations(t *testing.T) {
 			t.Errorf("%s: %d, %v", text, got, err)
 		}
 	}
-	if code, _, stderr := ctltest.Run(t, "lock", "x", "--ttl=1500ms"); code != failure.ExitUsage || !strings.Contains(stderr, "a number of seconds, or a duration such as 5m") {
+	if code, _, stderr := ctltest.Run(t, "lock", "x", "--ttl=1500ms"); code != cmdline.ExitUsage || !strings.Contains(stderr, "a number of seconds, or a duration such as 5m") {
 		t.Errorf("exit code %d, %s", code, stderr)
 	}
 }
@@ -149,7 +148,7 @@ func TestNewName_RefusesQuotesAroundIt(t *testing.T) {
 			{"token", "step", "--client", name},
 		} {
 			code, _, stderr := ctltest.Run(t, append(line, "--socket", "/none")...)
-			if code != failure.ExitUsage || !strings.Contains(stderr, character) || !strings.Contains(stderr, "write bob") {
+			if code != cmdline.ExitUsage || !strings.Contains(stderr, character) || !strings.Contains(stderr, "write bob") {
 				t.Errorf("%q: exit code %d, %s", line, code, stderr)
 			}
 		}

@@ -10,14 +10,14 @@ import (
 	"github.com/urfave/cli/v2"
 	"go.etcd.io/etcd/api/v3/version"
 
-	"github.com/cleatd/cleat/ctl/internal/cmdline"
-	"github.com/cleatd/cleat/ctl/internal/command/access"
-	"github.com/cleatd/cleat/ctl/internal/command/files"
-	"github.com/cleatd/cleat/ctl/internal/command/keys"
-	"github.com/cleatd/cleat/ctl/internal/command/login"
-	"github.com/cleatd/cleat/ctl/internal/command/maintenance"
-	"github.com/cleatd/cleat/ctl/internal/command/members"
-	"github.com/cleatd/cleat/ctl/internal/output"
+	"github.com/cleatd/cleat/ctl/cmdline"
+	"github.com/cleatd/cleat/ctl/command/access"
+	"github.com/cleatd/cleat/ctl/command/files"
+	"github.com/cleatd/cleat/ctl/command/keys"
+	"github.com/cleatd/cleat/ctl/command/login"
+	"github.com/cleatd/cleat/ctl/command/maintenance"
+	"github.com/cleatd/cleat/ctl/command/members"
+	"github.com/cleatd/cleat/ctl/output"
 )
 
 type group struct {

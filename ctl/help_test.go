@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cleatd/cleat/ctl/internal/failure"
+	"github.com/cleatd/cleat/ctl/cmdline"
 )
 
 func TestHelp_FitsOnAScreenAndHasAnExample(t *testing.T) {
@@ -21,7 +21,7 @@ func TestHelp_FitsOnAScreenAndHasAnExample(t *testing.T) {
 		line := append(append([]string{"cleatctl"}, strings.Fields(page)...), "--help")
 		code := Main(line, strings.NewReader(""), &stdout, &stderr)
 		text := stdout.String()
-		if code != failure.ExitOK || stderr.Len() > 0 || !strings.Contains(text, "Example") || !strings.Contains(text, "Usage:\n  cleatctl "+page) {
+		if code != cmdline.ExitOK || stderr.Len() > 0 || !strings.Contains(text, "Example") || !strings.Contains(text, "Usage:\n  cleatctl "+page) {
 			t.Errorf("%q: exit code %d, stderr %q, help:\n%s", line, code, &stderr, text)
 		}
 		screen := 50

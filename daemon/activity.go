@@ -5,14 +5,13 @@ package daemon
 import (
 	"context"
 	"sync"
-	"sync/atomic"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/api"
-	"github.com/cleatd/cleat/daemon/internal/cluster"
+	"github.com/cleatd/cleat/daemon/api"
+	"github.com/cleatd/cleat/daemon/cluster"
 	"github.com/cleatd/cleat/raft"
 )
 
@@ -20,7 +19,11 @@ import (
 type activity struct {
 	admin.UnimplementedPeerActivityServer
 	cluster.View
-	server atomic.Pointer[api.Server] // nil until the member serves clients; other members may call before
+	server *late[*api.Server] // nil until the member serves clients; other members may call before
+}
+
+func newActivity(v cluster.View, server *late[*api.Server]) *activity {
+	return &activity{View: v, server: server}
 }
 
 // ofOthers asks all other members at once.
@@ -41,23 +44,25 @@ func (a *activity) ofOthers(ctx context.Context, r *admin.OwnReportRequest) *adm
 		if responses[i] != nil {
 			all.Members = append(all.Members, responses[i])
 		} else if other.ID != a.Self {
-			all.Missing = append(all.Missing, &admin.MissingMember{Id: other.ID, Name: a.MemberName(other.ID), Reason: reasons[i]})
+			missing := &admin.MissingMember{Id: other.ID, Name: a.MemberName(other.ID), Reason: reasons[i]}
+			all.Missing = append(all.Missing, missing)
 		}
 	}
 	return all
 }
 
 // fetch returns a member's activity, or why it is missing.
-func (a *activity) fetch(ctx context.Context, other raft.Member, r *admin.OwnReportRequest) (*admin.MemberActivity, string) {
+func (a *activity) fetch(
+	ctx context.Context, other raft.Member, r *admin.OwnReportRequest,
+) (*admin.MemberActivity, string) {
 	if a.Peers == nil {
 		return nil, "this member has no peer listener"
 	}
 	response := new(admin.MemberActivity)
-	switch status.Code(a.Peers.Invoke(ctx, other.ID, other.Address, admin.PeerActivity_OwnReport_FullMethodName, r, response)) {
+	err := a.Peers.Invoke(ctx, other.ID, other.Address, admin.PeerActivity_OwnReport_FullMethodName, r, response)
+	switch status.Code(err) {
 	case codes.OK:
 		return response, ""
-	case codes.Unimplemented:
-		return nil, "its version of cleat is too old to report them"
 	case codes.FailedPrecondition:
 		return nil, "it is starting"
 	}
@@ -66,7 +71,7 @@ func (a *activity) fetch(ctx context.Context, other raft.Member, r *admin.OwnRep
 
 // OwnReport returns this member's activity to another member.
 func (a *activity) OwnReport(_ context.Context, r *admin.OwnReportRequest) (*admin.MemberActivity, error) {
-	server := a.server.Load()
+	server := a.server.get()
 	if server == nil {
 		return nil, status.Error(codes.FailedPrecondition, "the member does not serve clients yet")
 	}

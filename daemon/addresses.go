@@ -9,27 +9,35 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/listen"
-	"github.com/cleatd/cleat/daemon/internal/process"
+	"github.com/cleatd/cleat/daemon/listen"
+	"github.com/cleatd/cleat/daemon/process"
 )
 
 // addressCheckInterval is how soon the status shows that a name has moved, or that a proxy has started.
 const addressCheckInterval = time.Minute
 
-// checkAdvertised checks the advertised addresses at the start, after each reload, and
+// addressCheck reports advertised addresses that may be unreachable.
+type addressCheck struct {
+	process *process.Process
+	found   atomic.Pointer[[]*admin.Notice] // the result of the last check
+}
+
+func newAddressCheck(p *process.Process) *addressCheck { return &addressCheck{process: p} }
+
+// run checks the advertised addresses at the start, after each reload, and
 // periodically. It is a task, so that nothing waits for DNS.
-func (m *member) checkAdvertised(ctx context.Context) error {
+func (a *addressCheck) run(ctx context.Context) error {
 	network := listen.SystemNetwork()
 	for {
-		config := m.Settings.Current()
-		found := m.Listeners.Layout().Notices(ctx, network)
+		config := a.process.Settings.Current()
+		found := a.process.Listeners.Layout().Notices(ctx, network)
 		for _, n := range found {
 			isSame := func(old *admin.Notice) bool { return old.What == n.What }
-			if !slices.ContainsFunc(m.addressNotices.list(), isSame) {
-				m.Log.Warn("an advertised address may be unreachable", "cause", n.What, "advice", n.Advice)
+			if !slices.ContainsFunc(a.notices(), isSame) {
+				a.process.Log.Warn("an advertised address may be unreachable", "cause", n.What, "advice", n.Advice)
 			}
 		}
-		m.addressNotices.Store(&found)
+		a.found.Store(&found)
 		select {
 		case <-ctx.Done():
 			return nil
@@ -38,6 +46,13 @@ func (m *member) checkAdvertised(ctx context.Context) error {
 		case <-time.After(addressCheckInterval):
 		}
 	}
+}
+
+func (a *addressCheck) notices() []*admin.Notice {
+	if found := a.found.Load(); found != nil {
+		return *found
+	}
+	return nil
 }
 
 // resolvedChanges reports the listeners that have followed their host name.
@@ -52,16 +67,4 @@ func resolvedChanges(moves []listen.Move) (changes []process.SettingChange) {
 		}
 	}
 	return changes
-}
-
-// addressNotices holds the last result of checkAdvertised.
-type addressNotices struct {
-	atomic.Pointer[[]*admin.Notice]
-}
-
-func (l *addressNotices) list() []*admin.Notice {
-	if found := l.Load(); found != nil {
-		return *found
-	}
-	return nil
 }

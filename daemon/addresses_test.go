@@ -16,9 +16,9 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/listen"
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/testsupport/unraced"
+	"github.com/cleatd/cleat/test/support/unraced"
 )
 
 // A listener on all addresses is advertised with one that others can dial, and
@@ -126,7 +126,7 @@ func TestReload_ChangesThePeerAddress(t *testing.T) {
 		if m := one.list()["two"]; m == nil || !slices.Equal(m.peer, urls) {
 			return fmt.Errorf("the other knows %+v, want %v", m, urls)
 		}
-		for _, m := range one.member().node.Members() {
+		for _, m := range one.member().consensus.node.Members() {
 			if m.ID == two.d.process.Dir.MemberID() && "https://"+m.Address != urls[0] {
 				return fmt.Errorf("raft has the address %s", m.Address)
 			}

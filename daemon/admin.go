@@ -4,140 +4,154 @@ package daemon
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/cleatd/cleat/admin"
-	adminserver "github.com/cleatd/cleat/admin/server"
-	"github.com/cleatd/cleat/daemon/internal/membership"
-	"github.com/cleatd/cleat/daemon/internal/outside"
-	"github.com/cleatd/cleat/daemon/internal/partial"
-	"github.com/cleatd/cleat/daemon/internal/process"
-	"github.com/cleatd/cleat/daemon/internal/recovery"
+	"github.com/cleatd/cleat/daemon/adminserver"
+	"github.com/cleatd/cleat/daemon/cluster"
+	"github.com/cleatd/cleat/daemon/fence"
+	"github.com/cleatd/cleat/daemon/membership"
+	"github.com/cleatd/cleat/daemon/process"
+	"github.com/cleatd/cleat/daemon/repair"
+	"github.com/cleatd/cleat/daemon/restore"
+	"github.com/cleatd/cleat/daemon/waiting"
+	"github.com/cleatd/cleat/pki/outside"
 )
 
-// newAdminServer returns the server for the admin API, which also serves status
-// requests of other members. The node and the certificates must be open.
-func (m *member) newAdminServer() *adminserver.Server {
+// administration is a member's admin API, which also serves status requests of other members.
+type administration struct {
+	tasks        *tasks
+	view         cluster.View
+	incarnations *fence.Incarnations
+	certificates *certificates
+	services     *services
+	repairs      *repair.Service
+	sources      *noticeSources
+
+	server *adminserver.Server
+	turns  *membership.Turns
+}
+
+func newAdministration(
+	t *tasks, c *consensus, certs *certificates, s *services, repairs *repair.Service, sources *noticeSources,
+) *administration {
+	a := &administration{
+		tasks:        t,
+		view:         c.view(),
+		incarnations: c.incarnations,
+		certificates: certs,
+		services:     s,
+		repairs:      repairs,
+		sources:      sources,
+	}
+	a.server = a.newServer()
+	a.turns = membership.NewTurns(a.view, membership.TurnsConfig{
+		Status:     a.server.Status,
+		InRepair:   s.members.InRepair,
+		Socket:     t.Listeners.SocketPath(),
+		RunDir:     "/run",
+		Registerer: t.Registry,
+		Logger:     t.Log,
+	})
+	return a
+}
+
+func (a *administration) newServer() *adminserver.Server {
+	owner := process.Leaver{Process: a.tasks.Process, View: a.view, Authority: a.certificates.authority}
 	return adminserver.New(adminserver.Config{
-		Authority:     m.pki,
-		Node:          m.node,
-		LogEnd:        m.node.LogEnd,
-		Store:         m.store,
-		Listeners:     m.Listeners.Status,
-		Disk:          m.guard.Status,
-		Quota:         func() int64 { return max(m.Config().QuotaBytes, 0) },
-		Source:        m.machine.Source,
-		Alarms:        m.guard.Alarms,
-		Refused:       m.incarnations.RecentlyRefused,
-		BackupFailure: m.backups.Failure,
-		Metrics:       m.Registry,
-		Members:       m.members.Statuses,
-		CAMembers:     m.view.MemberIDs,
-		TrustsOutside: func() bool { return m.port.Digest() != "" },
-		Join:          m.owner().Join,
-		LogInAgent:    m.owner().BecomeAgent,
-		Recover:       m.recoverRunning,
-		Reload:        m.RequestReload,
-		DeleteKept:    m.DeleteKept,
-		CompleteStatus: func(s *admin.StatusResponse) {
-			s.Kept = membership.KeptData(m.Dir, m.machine)
-			s.OtherClusters = m.detector.List()
-			s.Superseded = m.facts.Superseded
-			s.Voters = int64(m.Config().Voters)
-			s.Incarnation, s.Backups = m.incarnations.ID(), m.backups.Status()
-			s.Raft.LagReport, s.ReloadFailure = m.view.LagReport(), m.ReloadFailure()
-			s.Raft.FarBehind = m.isFarBehind()
-			s.Trust, s.Notices = m.port.Digest(), m.notices()
-			s.UnrestrictedNetwork = m.isNetworkUnrestricted(s.Raft)
-			if !s.Raft.CatchingUp { // an empty state has format 1
-				s.DataFormat = m.members.DataFormat()
-			}
-			m.repairs.CompleteStatus(s)
-			m.turns.CompleteStatus(s)
-			m.port.CompleteStatus(s, m.Listeners.ClientURLs(), m.hasOwnClients)
-			fence := m.machine.Fence()
-			s.Database.FencedBy, s.Database.Closed = fence.Successor, fence.Closed
-			if lag, known := m.machine.FollowLag(time.Now()); known {
-				s.Database.SourceLag = durationpb.New(lag)
-			}
-		},
-		PeerAddress: m.Listeners.PeerAddress, LoginAddress: m.Listeners.LoginAddress,
-		ClusterID: m.Dir.ClusterID(), MemberID: m.Dir.MemberID(),
-		Name: m.Config().Name, Version: m.version, DataDir: m.Dir.Path(), Logger: m.Log,
+		Authority:      a.certificates.authority,
+		Node:           a.view.Node,
+		LogEnd:         a.view.Node.LogEnd,
+		Store:          a.view.Store,
+		Listeners:      a.tasks.Listeners.Status,
+		Disk:           a.services.guard.Status,
+		Quota:          func() int64 { return max(a.tasks.Config().QuotaBytes, 0) },
+		Source:         a.view.Machine.Source,
+		Alarms:         a.services.guard.Alarms,
+		Refused:        a.incarnations.RecentlyRefused,
+		BackupFailure:  a.services.backups.Failure,
+		Metrics:        a.tasks.Registry,
+		Members:        a.services.members.Statuses,
+		CAMembers:      a.view.MemberIDs,
+		TrustsOutside:  func() bool { return a.certificates.port.Digest() != "" },
+		Join:           owner.Join,
+		LogInAgent:     owner.BecomeAgent,
+		Recover:        a.recoverRunning,
+		Reload:         a.tasks.RequestReload,
+		DeleteKept:     a.tasks.DeleteKept,
+		CompleteStatus: a.completeStatus,
+		PeerAddress:    a.tasks.Listeners.PeerAddress,
+		LoginAddress:   a.tasks.Listeners.LoginAddress,
+		ClusterID:      a.tasks.Dir.ClusterID(),
+		MemberID:       a.tasks.Dir.MemberID(),
+		Name:           a.tasks.Config().Name,
+		Version:        a.tasks.version,
+		DataDir:        a.tasks.Dir.Path(),
+		Logger:         a.tasks.Log,
 	})
 }
 
-func (m *member) recoverRunning(ctx context.Context, r *admin.RecoverRequest) (*admin.RecoverResponse, error) {
-	running := recovery.Running{
-		Process:   m.Process,
-		View:      m.view,
-		Members:   m.members,
-		Authority: m.pki,
-		IsCorrupt: m.repairs.IsCorrupt,
+// completeStatus adds what the admin server cannot find out by itself.
+func (a *administration) completeStatus(s *admin.StatusResponse) {
+	s.Kept = membership.KeptData(a.tasks.Dir, a.view.Machine)
+	s.OtherClusters = a.services.detector.List()
+	s.Superseded = a.sources.facts.Superseded
+	s.Voters = int64(a.tasks.Config().Voters)
+	s.Incarnation, s.Backups = a.incarnations.ID(), a.services.backups.Status()
+	s.Raft.LagReport, s.ReloadFailure = a.view.LagReport(), a.tasks.ReloadFailure()
+	s.Raft.FarBehind = a.sources.clients.isFarBehind()
+	s.Trust, s.Notices = a.certificates.port.Digest(), a.sources.notices()
+	s.UnrestrictedNetwork = a.isNetworkUnrestricted(s.Raft)
+	if !s.Raft.CatchingUp { // an empty state has format 1
+		s.DataFormat = a.services.members.DataFormat()
+	}
+	a.repairs.CompleteStatus(s)
+	a.turns.CompleteStatus(s)
+	a.certificates.port.CompleteStatus(s, a.tasks.Listeners.ClientURLs(), a.certificates.hasOwnClients)
+	fence := a.view.Machine.Fence()
+	s.Database.FencedBy, s.Database.Closed = fence.Successor, fence.Closed
+	if lag, known := a.view.Machine.FollowLag(time.Now()); known {
+		s.Database.SourceLag = durationpb.New(lag)
+	}
+}
+
+func (a *administration) recoverRunning(ctx context.Context, r *admin.RecoverRequest) (*admin.RecoverResponse, error) {
+	running := restore.RunningRecovery{
+		Process:   a.tasks.Process,
+		View:      a.view,
+		Members:   a.services.members,
+		Authority: a.certificates.authority,
+		IsCorrupt: a.repairs.IsCorrupt,
 	}
 	return running.Recover(ctx, r)
 }
 
 // isNetworkUnrestricted reports whether other machines can connect while authentication is off.
-// A member that lacks its cluster's state does not know that.
-func (m *member) isNetworkUnrestricted(r *admin.Raft) bool {
-	return !r.Replaying && !m.machine.Rules().Enabled && m.Listeners.AcceptsRemoteClients()
+// It is false while the member replays its log, because it may not know the current setting.
+func (a *administration) isNetworkUnrestricted(r *admin.Raft) bool {
+	return !r.Replaying && !a.view.Machine.Rules().Enabled && a.tasks.Listeners.AcceptsRemoteClients()
 }
 
-// notices returns the problems that only this member can see.
-func (m *member) notices() []*admin.Notice {
-	return slices.Concat(
-		m.port.Notices(time.Now()),
-		m.wildcardNotices(),
-		m.addressNotices.list(),
-		m.salvageNotices(),
-		m.loadingNotices(),
-		m.guard.FollowNotices(),
-		m.backups.Notices(),
-		m.clientNotices(),
-		m.agentOnlyNotices(),
-	)
-}
-
-func (m *member) loadingNotices() []*admin.Notice {
-	if m.machine.AwaitsSource() {
-		return []*admin.Notice{{
-			Check:  "follow",
-			What:   "this cluster is a second site, and serves no clients until it has loaded its source",
-			Advice: "start cleatctl follow",
-		}}
-	}
-	if !m.machine.Loading() {
-		return nil
-	}
-	return []*admin.Notice{{
-		Check:  "follow",
-		What:   "this cluster serves no clients, because a load from its source is not complete",
-		Advice: "wait for cleatctl follow, or start it again",
-	}}
-}
-
-// registerAdmin adds the services of the Unix socket that are for root only.
-func (m *member) registerAdmin(r grpc.ServiceRegistrar) {
-	m.adminServer.Register(r)
+// register adds the services of the Unix socket that are for root only.
+func (a *administration) register(r grpc.ServiceRegistrar) {
+	a.server.Register(r)
 	f := &adminserver.Follower{
-		Machine:        m.machine,
-		Authority:      m.pki,
-		Propose:        m.view.Node.Propose,
-		Dir:            m.Dir.Path(),
-		Disk:           m.guard,
-		DescribeAccess: m.describeAccess,
+		Machine:        a.view.Machine,
+		Authority:      a.certificates.authority,
+		Propose:        a.view.Node.Propose,
+		Dir:            a.tasks.Dir.Path(),
+		Disk:           a.services.guard,
+		DescribeAccess: a.certificates.describeAccess,
 	}
-	if m.IsTrial() { // it would serve the source's data in plaintext
-		f.Register(partial.Refusing{Next: r, Refusal: process.ErrTrial})
+	if a.tasks.IsTrial() { // it would serve the source's data in plaintext
+		f.Register(waiting.RefusingRegistrar{Next: r, Refusal: process.ErrTrial})
 	} else {
 		f.Register(r)
 	}
-	m.backups.Register(r)
-	admin.RegisterMaintenanceServer(r, m.turns)
-	admin.RegisterTrustServer(r, outside.Service{Port: m.port, HasRootRole: m.hasRootRole})
+	a.services.backups.Register(r)
+	admin.RegisterMaintenanceServer(r, a.turns)
+	admin.RegisterTrustServer(r, outside.Service{Port: a.certificates.port, HasRootRole: a.certificates.hasRootRole})
 }

@@ -42,7 +42,7 @@ func TestStatus_OfAllMembersFromEach(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, l := range members {
-		if err := l.member().node.AwaitReadIndex(testContext(t)); err != nil {
+		if err := l.member().consensus.node.AwaitReadIndex(testContext(t)); err != nil {
 			t.Fatal(err)
 		}
 		own, all := l.memberStatus("etcd_server_has_leader", "there_is_none")

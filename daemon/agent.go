@@ -14,13 +14,12 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/agent"
-	"github.com/cleatd/cleat/daemon/internal/credential"
-	"github.com/cleatd/cleat/daemon/internal/datadir"
-	"github.com/cleatd/cleat/daemon/internal/listen"
-	"github.com/cleatd/cleat/daemon/internal/process"
-	"github.com/cleatd/cleat/daemon/internal/transient"
-	"github.com/cleatd/cleat/daemon/replica"
+	"github.com/cleatd/cleat/daemon/agent"
+	"github.com/cleatd/cleat/daemon/cluster"
+	"github.com/cleatd/cleat/daemon/credential"
+	"github.com/cleatd/cleat/daemon/datadir"
+	"github.com/cleatd/cleat/daemon/listen"
+	"github.com/cleatd/cleat/daemon/process"
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
@@ -57,7 +56,7 @@ func (a *agentRole) openAgent() (err error) {
 	switch {
 	case !errors.Is(err, agent.ErrState):
 		return err
-	case transient.Is(err), errors.Is(err, fs.ErrPermission): // the identity may be intact
+	case settings.IsTransient(err), errors.Is(err, fs.ErrPermission): // the identity may be intact
 		return datadir.SettingError("data-dir", err)
 	}
 	return settings.Refusef("%v; delete %s, start cleatd and log in again", err, a.Dir.AgentPath())
@@ -214,7 +213,7 @@ func (a *agentRole) logOut() (*admin.LogOutAgentResponse, error) {
 }
 
 // applyProgress never shows a hang, because an agent has no log.
-func (a *agentRole) applyProgress() replica.Progress { return replica.Progress{} }
+func (a *agentRole) applyProgress() cluster.Progress { return cluster.Progress{} }
 
 func (a *agentRole) shutdown(ctx context.Context) error {
 	if a.agent != nil {

@@ -15,12 +15,11 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/agent"
-	"github.com/cleatd/cleat/daemon/internal/handover"
-	"github.com/cleatd/cleat/daemon/internal/join"
-	"github.com/cleatd/cleat/daemon/internal/listen"
-	"github.com/cleatd/cleat/daemon/internal/membership"
-	"github.com/cleatd/cleat/daemon/internal/partial"
+	"github.com/cleatd/cleat/daemon/agent"
+	"github.com/cleatd/cleat/daemon/listen"
+	"github.com/cleatd/cleat/daemon/membership"
+	"github.com/cleatd/cleat/daemon/process"
+	"github.com/cleatd/cleat/daemon/waiting"
 )
 
 // agentAdmin is the part of the admin API that an agent serves. The other methods
@@ -33,11 +32,11 @@ type agentAdmin struct {
 }
 
 func (s *agentAdmin) register(r grpc.ServiceRegistrar) {
-	partial.Register(r, admin.Admin_ServiceDesc, s, s.explainMissing)
-	partial.Register(r, admin.Backup_ServiceDesc, admin.UnimplementedBackupServer{}, s.explainMissing)
-	partial.Register(r, admin.Follow_ServiceDesc, admin.UnimplementedFollowServer{}, s.explainMissing)
-	partial.Register(r, admin.Maintenance_ServiceDesc, admin.UnimplementedMaintenanceServer{}, s.explainMissing)
-	partial.Register(r, admin.Trust_ServiceDesc, admin.UnimplementedTrustServer{}, s.explainMissing)
+	waiting.RegisterPartial(r, admin.Admin_ServiceDesc, s, s.explainMissing)
+	waiting.RegisterPartial(r, admin.Backup_ServiceDesc, admin.UnimplementedBackupServer{}, s.explainMissing)
+	waiting.RegisterPartial(r, admin.Follow_ServiceDesc, admin.UnimplementedFollowServer{}, s.explainMissing)
+	waiting.RegisterPartial(r, admin.Maintenance_ServiceDesc, admin.UnimplementedMaintenanceServer{}, s.explainMissing)
+	waiting.RegisterPartial(r, admin.Trust_ServiceDesc, admin.UnimplementedTrustServer{}, s.explainMissing)
 }
 
 func (s *agentAdmin) explainMissing(err error) error {
@@ -65,20 +64,26 @@ func (s *agentAdmin) Status(_ context.Context, r *admin.StatusRequest) (*admin.S
 		Version: s.role.version, Name: s.role.Config().Name, ClusterId: parseID(now.Cluster),
 		Doors: &admin.Doors{Socket: s.role.Listeners.SocketPath()}, Started: timestamppb.New(s.started),
 		Process: &admin.Process{Pid: int64(os.Getpid()), DataDir: s.role.Dir.Path()},
-		Agent:   new(admin.Agent), Kept: membership.KeptData(s.role.Dir, nil), ReloadFailure: s.role.ReloadFailure(),
+		Agent:   describeAgent(now), Kept: membership.KeptData(s.role.Dir, nil), ReloadFailure: s.role.ReloadFailure(),
 	}
 	for _, l := range s.role.Listeners.Named(listen.Agent) {
 		response.Doors.Agent = l.Addr().String()
 	}
-	for _, r := range now.Rules {
-		response.Agent.Access = append(response.Agent.Access, &admin.AgentAccess{
+	response.Time = timestamppb.Now()
+	return response, nil
+}
+
+func describeAgent(s agent.Status) *admin.Agent {
+	described := new(admin.Agent)
+	for _, r := range s.Rules {
+		described.Access = append(described.Access, &admin.AgentAccess{
 			Who:       r.Who,
 			User:      r.User,
 			Namespace: r.Namespace,
 		})
 	}
-	for _, u := range now.Users {
-		response.Agent.Users = append(response.Agent.Users, &admin.AgentUser{
+	for _, u := range s.Users {
+		described.Users = append(described.Users, &admin.AgentUser{
 			Name:          u.Name,
 			Member:        u.Member.Name,
 			MemberId:      parseID(u.Member.ID),
@@ -96,8 +101,7 @@ func (s *agentAdmin) Status(_ context.Context, r *admin.StatusRequest) (*admin.S
 			},
 		})
 	}
-	response.Time = timestamppb.Now()
-	return response, nil
+	return described
 }
 
 // parseID returns zero for an unknown ID.
@@ -114,7 +118,7 @@ func (s *agentAdmin) Init(context.Context, *admin.InitRequest) (*admin.InitRespo
 
 // Join makes the machine a member.
 func (s *agentAdmin) Join(ctx context.Context, r *admin.JoinRequest) (*admin.JoinResponse, error) {
-	return handover.SwitchCluster(ctx, s.role.Process, r, handover.MayLeave)
+	return process.SwitchCluster(ctx, s.role.Process, r, process.MayLeave)
 }
 
 // DeleteKept deletes the data of a former member.
@@ -131,7 +135,7 @@ func (s *agentAdmin) Reload(ctx context.Context, _ *admin.ReloadRequest) (*admin
 func (s *agentAdmin) LogInAgent(ctx context.Context, r *admin.LogInAgentRequest) (*admin.LogInAgentResponse, error) {
 	u, err := s.role.agent.LogIn(ctx, r.Address, r.Token, agent.Rule{Who: r.Who, Namespace: r.Namespace})
 	if err != nil {
-		return nil, join.LoginError(err)
+		return nil, membership.LoginError(err)
 	}
 	return &admin.LogInAgentResponse{User: u.Name, NotAfter: timestamppb.New(u.NotAfter)}, nil
 }
@@ -141,7 +145,7 @@ func (s *agentAdmin) RemoveAgentAccess(
 	_ context.Context, r *admin.RemoveAgentAccessRequest,
 ) (*admin.RemoveAgentAccessResponse, error) {
 	if err := s.role.agent.Remove(r.Who); err != nil {
-		return nil, join.LoginError(err)
+		return nil, membership.LoginError(err)
 	}
 	return new(admin.RemoveAgentAccessResponse), nil
 }

@@ -9,13 +9,13 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/cleatd/cleat/internal/diskspace"
+	"github.com/cleatd/cleat/internal/filesystem"
 )
 
 func TestSnapshot_WithoutDiskSpace(t *testing.T) {
 	o := testOptions(t, shortDir(t))
 	m := startMember(t, o)
-	_, total, err := diskspace.Measure(m.d.process.Dir.Path())
+	_, total, err := filesystem.Space(m.d.process.Dir.Path())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -12,9 +12,9 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/backup/archive"
-	"github.com/cleatd/cleat/daemon/internal/chain"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/internal/backup/archive"
+	"github.com/cleatd/cleat/internal/backup/chain"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // verifyCorruptChain corrupts the last object of the only chain, and has the member find that.
@@ -49,7 +49,7 @@ func TestContinuous_HonorsAVerificationWithoutAQuorum(t *testing.T) {
 	m.awaitRestorable()
 	m.verifyCorruptChain(to)
 	testprocess.Eventually(t, "no restorable moment", func() error {
-		if status := m.member().backups.ChainStatus(); status.Newest.Revision != 0 {
+		if status := m.member().services.backups.ChainStatus(); status.Newest.Revision != 0 {
 			return fmt.Errorf("%+v", status)
 		}
 		return nil

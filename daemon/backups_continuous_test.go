@@ -17,13 +17,14 @@ import (
 	"filippo.io/age"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/backup/archive"
-	"github.com/cleatd/cleat/daemon/internal/backups"
-	"github.com/cleatd/cleat/daemon/internal/chain"
+	"github.com/cleatd/cleat/daemon/backups"
+	"github.com/cleatd/cleat/daemon/restore"
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/testsupport/s3server"
-	"github.com/cleatd/cleat/internal/testsupport/testage"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/internal/backup/archive"
+	"github.com/cleatd/cleat/internal/backup/chain"
+	"github.com/cleatd/cleat/test/support/s3server"
+	"github.com/cleatd/cleat/test/support/testage"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // continuously turns the continuous backup on, in plaintext unless the member has recipients.
@@ -38,9 +39,9 @@ func continuously(o *Options, to string) {
 func (m *testMember) awaitArchived() (status backups.ChainStatus) {
 	m.t.Helper()
 	m.awaitWrite()
-	revision := m.member().store.Revision()
+	revision := m.member().storage.store.Revision()
 	testprocess.Eventually(m.t, "the chain has the write", func() error {
-		status = m.member().backups.ChainStatus()
+		status = m.member().services.backups.ChainStatus()
 		if status.Newest.Revision < revision || status.Failure != "" || status.Exposure != 0 {
 			return fmt.Errorf("%+v, want revision %d", status, revision)
 		}
@@ -52,7 +53,7 @@ func (m *testMember) awaitArchived() (status backups.ChainStatus) {
 func (m *testMember) awaitChainFailure(want string) {
 	m.t.Helper()
 	testprocess.Eventually(m.t, "the failure is in the status", func() error {
-		if status := m.member().backups.ChainStatus(); !strings.Contains(status.Failure, want) || status.Exposure == 0 {
+		if status := m.member().services.backups.ChainStatus(); !strings.Contains(status.Failure, want) || status.Exposure == 0 {
 			return fmt.Errorf("%+v, want %q", status, want)
 		}
 		return nil
@@ -64,7 +65,7 @@ func (m *testMember) awaitGap(number int, want string) {
 	m.t.Helper()
 	m.awaitArchived()
 	testprocess.Eventually(m.t, "the gap is in the status", func() error {
-		if status := m.member().backups.ChainStatus(); status.Chain.Number != number || !strings.Contains(status.Gap, want) {
+		if status := m.member().services.backups.ChainStatus(); status.Chain.Number != number || !strings.Contains(status.Gap, want) {
 			return fmt.Errorf("%+v, want chain %d and %q", status, number, want)
 		}
 		return nil
@@ -121,7 +122,7 @@ func TestContinuous_BeginsAnotherChainAfterAnOldDiskImage(t *testing.T) {
 	m = startMember(t, o)
 	m.awaitArchived()
 	m.mustPut("lost", "at a clean stop, too")
-	lost := m.member().store.Revision()
+	lost := m.member().storage.store.Revision()
 	must(t, m.shutdown(), os.RemoveAll(o.Config.DataDir), os.Rename(image, o.Config.DataDir))
 
 	// Indexes, terms and revisions repeat, so only the digest differs.
@@ -143,11 +144,11 @@ func TestContinuous_BeginsAnotherChainAfterAnOldDiskImage(t *testing.T) {
 func TestContinuous_BeginsAfterARecoveryWithoutAWrite(t *testing.T) {
 	o := usedOptions(t)
 	continuously(&o, t.TempDir())
-	_, err := Recover(o, RecoverOptions{})
+	_, err := Recover(o, restore.RecoverOptions{})
 	must(t, err)
 	m := startMember(t, o)
 	testprocess.Eventually(t, "the first base", func() error {
-		status := m.member().backups.ChainStatus()
+		status := m.member().services.backups.ChainStatus()
 		if strings.Contains(status.Failure, "truncated") {
 			t.Fatalf("the status is %+v", status)
 		} else if status.Newest.Revision == 0 {
@@ -169,7 +170,7 @@ func TestContinuous_ReportsAGap(t *testing.T) {
 	must(t, os.Rename(filepath.Join(disk, "mount"), filepath.Join(disk, "away")))
 	m.awaitWrite()
 	m.awaitChainFailure("mount its disk")
-	m.cutLog(m.member().node.Status().Last)
+	m.cutLog(m.member().consensus.node.Status().Last)
 	// The restart ends the backoff, which has grown meanwhile, and restores the usual log.
 	must(t, m.shutdown(), os.Rename(filepath.Join(disk, "away"), filepath.Join(disk, "mount")))
 	o.faults.raft = usual
@@ -188,8 +189,8 @@ func TestContinuous_ReportsAChainThatVanishedDuringAStop(t *testing.T) {
 	m := startMember(t, o)
 	m.awaitArchived()
 	testprocess.Eventually(t, "the ledger names the target", func() error {
-		key := fmt.Appendf(nil, "target/%x/%x", m.member().view.ClusterID, m.member().view.Self)
-		if target, err := m.member().machine.LedgerGet(time.Time{}, "backup", key); target == nil {
+		key := fmt.Appendf(nil, "target/%x/%x", m.member().view.get().ClusterID, m.member().view.get().Self)
+		if target, err := m.member().storage.machine.LedgerGet(time.Time{}, "backup", key); target == nil {
 			return fmt.Errorf("it has none: %v", err)
 		}
 		return nil
@@ -209,7 +210,7 @@ func TestContinuous_FindsItsChainOnADiskThatIsMountedLate(t *testing.T) {
 	m = startMember(t, o)
 	m.awaitWrite()
 	m.awaitChainFailure("mount its disk")
-	m.cutLog(m.member().node.Status().Last)
+	m.cutLog(m.member().consensus.node.Status().Last)
 	must(t, os.Rename(away, mount))
 	if status := m.awaitArchived(); status.Chain.Number != 2 {
 		t.Errorf("it continues %v, which may have another history", status.Chain)
@@ -239,7 +240,7 @@ func TestContinuous_FollowsItsRecipients(t *testing.T) {
 	}
 	r.setRecipients(plaintext)
 	r.awaitArchived()
-	must(t, second(Restore(testOptions(t, shortDir(t)), RestoreOptions{File: to})))
+	must(t, second(Restore(testOptions(t, shortDir(t)), restore.Options{File: to})))
 }
 
 // stoppedLoneFollower returns the options of a learner that alone has a chain, for new recipients.
@@ -259,7 +260,7 @@ func stoppedLoneFollower(t *testing.T) (Options, age.Identity) {
 func (m *testMember) awaitRestorable() {
 	m.t.Helper()
 	testprocess.Eventually(m.t, "a restorable moment", func() error {
-		if status := m.member().backups.ChainStatus(); status.Newest.Revision == 0 {
+		if status := m.member().services.backups.ChainStatus(); status.Newest.Revision == 0 {
 			return fmt.Errorf("%+v", status)
 		}
 		return nil
@@ -277,7 +278,7 @@ func TestContinuous_HasAllWritesAfterTheStopOfALoneFollowerWithNewRecipients(t *
 	o.Config.ContinuousBackupEvery = time.Hour
 	follower := startMember(t, o)
 	follower.awaitWrite()
-	acknowledged := follower.member().store.Revision()
+	acknowledged := follower.member().storage.store.Revision()
 	must(t, follower.shutdown())
 	if ranges := verifiedRanges(t, o.Config.ContinuousBackupTo, 1, id); ranges[len(ranges)-1].Last.Revision < acknowledged {
 		t.Errorf("the chain has %v, want revision %d", ranges, acknowledged)
@@ -291,7 +292,7 @@ func TestContinuous_RemembersThatItsChainIsBroken(t *testing.T) {
 	r := beginReloading(t, o)
 	broken := r.awaitArchived().Newest.Revision
 	must(t, r.reloadWith(func(c *settings.Config) { c.ContinuousBackupTo = "" }).Err)
-	must(t, r.member().backups.MarkBroken(t.Context()), r.shutdown())
+	must(t, r.member().services.backups.MarkBroken(t.Context()), r.shutdown())
 	m := startMember(t, o)
 	m.awaitRestorable()
 	if ranges := verifiedRanges(t, to, 1); len(ranges) != 1 || ranges[0].Bases != 2 {
@@ -343,7 +344,7 @@ func TestContinuous_HasAllWritesAfterTheLeaderStopsFirst(t *testing.T) {
 	members[0].takeLeadership()
 	must(t, members[0].shutdown())
 	members[2].awaitWrite()
-	acknowledged := members[2].member().store.Revision()
+	acknowledged := members[2].member().storage.store.Revision()
 	must(t, members[1].shutdown(), members[2].shutdown())
 	if ranges := verifiedRanges(t, shared, 1); ranges[len(ranges)-1].Last.Revision < acknowledged {
 		t.Errorf("the chain has %v, want revision %d", ranges, acknowledged)
@@ -360,7 +361,7 @@ func TestContinuous_GetsABaseButNoNewChainFromTheMemberThatStopsLast(t *testing.
 				}
 			})
 			members[0].awaitWrite()
-			must(t, members[0].member().backups.MarkBroken(t.Context()), members[1].shutdown(), members[2].shutdown())
+			must(t, members[0].member().services.backups.MarkBroken(t.Context()), members[1].shutdown(), members[2].shutdown())
 			want := 2
 			if !chainExists {
 				want = 0
@@ -400,7 +401,7 @@ func TestContinuous_InABucketThatRefusesWrites(t *testing.T) {
 	written := time.Now()
 	checkExposure := func(m *testMember, after, failure string) {
 		m.awaitChainFailure(failure)
-		if least, status := time.Since(written), m.member().backups.ChainStatus(); status.Exposure < least {
+		if least, status := time.Since(written), m.member().services.backups.ChainStatus(); status.Exposure < least {
 			t.Errorf("after %s the status is %+v, but a write has been missing for %v", after, status, least)
 		}
 	}

@@ -16,14 +16,14 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/cleatd/cleat/backup"
-	"github.com/cleatd/cleat/backup/archive"
-	"github.com/cleatd/cleat/backup/file"
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/agefile"
-	"github.com/cleatd/cleat/internal/testsupport/s3server"
-	"github.com/cleatd/cleat/internal/testsupport/testage"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/internal/backup"
+	"github.com/cleatd/cleat/internal/backup/agefile"
+	"github.com/cleatd/cleat/internal/backup/archive"
+	"github.com/cleatd/cleat/internal/backup/file"
+	"github.com/cleatd/cleat/test/support/s3server"
+	"github.com/cleatd/cleat/test/support/testage"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 func TestBackups_AreEncryptedAfterAReload(t *testing.T) {
@@ -48,16 +48,16 @@ func TestBackups_AreEncryptedAfterAReload(t *testing.T) {
 			}
 			return err
 		})
-		manual, err := r.member().backups.Admin().Make(testContext(t), new(atomic.Int64), new(atomic.Int64))
+		manual, err := r.member().services.backups.Admin().Make(testContext(t), new(atomic.Int64), new(atomic.Int64))
 		must(t, err)
-		store, err := r.member().backups.Admin().Store()
+		store, err := r.member().services.backups.Admin().Store()
 		must(t, err)
 		for _, b := range append(all, manual) {
 			checkEncryptedSnapshot(t, store, b, id)
 		}
 	}
 	s.Corrupt()
-	if _, err := r.member().backups.Admin().Make(testContext(t), new(atomic.Int64), new(atomic.Int64)); !strings.Contains(fmt.Sprint(err), "other data than was sent") {
+	if _, err := r.member().services.backups.Admin().Make(testContext(t), new(atomic.Int64), new(atomic.Int64)); !strings.Contains(fmt.Sprint(err), "other data than was sent") {
 		t.Errorf("a bucket that corrupts the ciphertext: %v", err)
 	}
 }
@@ -117,7 +117,7 @@ func TestBackups_ManualOnesGoToTheContinuousBackup(t *testing.T) {
 	o.Config.BackupRecipients = plaintext
 	m := startMember(t, o)
 	m.mustPut("k", "v")
-	saved, err := m.member().backups.Admin().Make(testContext(t), new(atomic.Int64), new(atomic.Int64))
+	saved, err := m.member().services.backups.Admin().Make(testContext(t), new(atomic.Int64), new(atomic.Int64))
 	must(t, err)
 	if all, err := (archive.Folder{Path: o.Config.ContinuousBackupTo}).List(t.Context()); err != nil || !slices.Equal(all, []archive.Backup{saved}) {
 		t.Errorf("the folder has %v, %v, want only %v", all, err, saved)

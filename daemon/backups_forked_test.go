@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // A copy whose log no longer reaches back to the chain's end continues the chain after a gap. Its
@@ -27,14 +27,14 @@ func TestContinuous_LeavesAChainThatACopyHasContinuedWhileItIsIdle(t *testing.T)
 	copied = withShortLog(copied)
 	copied.Config.RaftLog = o.Config.RaftLog
 	other := startMember(t, copied)
-	other.cutLog(idle.member().node.Status().Last + 20)
+	other.cutLog(idle.member().consensus.node.Status().Last + 20)
 	must(t, other.shutdown())
 	copied.faults.raft = usual
 	continuously(&copied, to)
 	startMember(t, copied).awaitGap(1, "cannot be restored")
 
 	testprocess.Eventually(t, "the idle cluster has a chain of its own", func() error {
-		if status := idle.member().backups.ChainStatus(); status.Chain.Number != 2 || status.Newest.Revision != saved {
+		if status := idle.member().services.backups.ChainStatus(); status.Chain.Number != 2 || status.Newest.Revision != saved {
 			return fmt.Errorf("%+v, want chain 2 with revision %d", status, saved)
 		}
 		return nil

@@ -12,9 +12,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cleatd/cleat/backup/archive"
-	"github.com/cleatd/cleat/daemon/internal/chain"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/internal/backup/archive"
+	"github.com/cleatd/cleat/internal/backup/chain"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // loseObject archives some writes, and deletes the base, or a piece before the last one. It
@@ -77,7 +77,7 @@ func TestContinuous_CountsTheWritesAfterALostPieceAsExposed(t *testing.T) {
 
 	testprocess.Eventually(t, "the status has the loss", func() error {
 		since := time.Since(lost.Time)
-		status := m.member().backups.ChainStatus()
+		status := m.member().services.backups.ChainStatus()
 		if status.Newest.Revision > lost.Revision {
 			return fmt.Errorf("%+v, but what follows revision %d is lost", status, lost.Revision)
 		}
@@ -94,7 +94,7 @@ func TestContinuous_ReportsTheGapOfALostPiece(t *testing.T) {
 	m := startMember(t, o)
 	revision := m.loseObject(o.Config.ContinuousBackupTo, false)
 	testprocess.Eventually(t, "the gap is in the status", func() error {
-		if status := m.member().backups.ChainStatus(); !strings.Contains(status.Gap, "cannot be restored") {
+		if status := m.member().services.backups.ChainStatus(); !strings.Contains(status.Gap, "cannot be restored") {
 			return fmt.Errorf("%+v", status)
 		}
 		return nil

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cleatd/cleat/internal/testsupport/s3server"
+	"github.com/cleatd/cleat/test/support/s3server"
 )
 
 // The bucket has room for the last piece, but not for the base that the stopping member owes.
@@ -31,9 +31,9 @@ func TestContinuous_IsNotPrunedWithoutAQuorumAfterAFailedBase(t *testing.T) {
 	incompressible := make([]byte, 200<<10)
 	rand.Read(incompressible)
 	last.mustPut("large", string(incompressible))
-	must(t, last.member().backups.MarkBroken(t.Context()), members[1].shutdown(), members[2].shutdown())
+	must(t, last.member().services.backups.MarkBroken(t.Context()), members[1].shutdown(), members[2].shutdown())
 
-	surplus := last.member().backups.ChainStatus().Chain.String() + "/00000000000000000000-abandoned.base.zst"
+	surplus := last.member().services.backups.ChainStatus().Chain.String() + "/00000000000000000000-abandoned.base.zst"
 	s.Put(surplus, nil, 0)
 	s.SetQuota(300 << 10)
 	must(t, last.shutdown())

@@ -18,7 +18,7 @@ func TestBackups_ManualOnesNeedAQuorum(t *testing.T) {
 	m.awaitArchived()
 	must(t, members[1].shutdown(), members[2].shutdown())
 
-	_, err := m.member().backups.Admin().Make(testContext(t), new(atomic.Int64), new(atomic.Int64))
+	_, err := m.member().services.backups.Admin().Make(testContext(t), new(atomic.Int64), new(atomic.Int64))
 	if !strings.Contains(fmt.Sprint(err), "snapshot save --consistency s") {
 		t.Errorf("a manual backup: %v", err)
 	}

@@ -17,11 +17,12 @@ import (
 	"filippo.io/age"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/backup/archive"
-	"github.com/cleatd/cleat/daemon/internal/chain"
+	"github.com/cleatd/cleat/daemon/restore"
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/testsupport/testage"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/internal/backup/archive"
+	"github.com/cleatd/cleat/internal/backup/chain"
+	"github.com/cleatd/cleat/test/support/testage"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 func newRecipient() (*age.X25519Identity, []string) {
@@ -38,7 +39,7 @@ func (m *reloadableMember) setRecipients(recipients []string) {
 func (m *testMember) awaitAgreement(recipients string) {
 	m.t.Helper()
 	testprocess.Eventually(m.t, "the cluster has the recipients", func() error {
-		value, err := m.member().machine.LedgerGet(time.Time{}, "backup", []byte("ballot/result"))
+		value, err := m.member().storage.machine.LedgerGet(time.Time{}, "backup", []byte("ballot/result"))
 		if !strings.Contains(string(value), recipients) {
 			return fmt.Errorf("the value is %q, %v, want %s", value, err, recipients)
 		}
@@ -49,7 +50,7 @@ func (m *testMember) awaitAgreement(recipients string) {
 func (m *testMember) awaitBackupNotice(want string, fault bool) {
 	m.t.Helper()
 	testprocess.Eventually(m.t, "the notice", func() error {
-		notices := m.member().backups.Notices()
+		notices := m.member().services.backups.Notices()
 		if len(notices) != 1 || !strings.Contains(notices[0].What, want) || notices[0].Fault != fault {
 			return fmt.Errorf("the notices are %v, want %q", notices, want)
 		}
@@ -58,7 +59,7 @@ func (m *testMember) awaitBackupNotice(want string, fault bool) {
 }
 
 func (m *testMember) saveManually() (archive.Backup, error) {
-	return m.member().backups.Admin().Make(testContext(m.t), new(atomic.Int64), new(atomic.Int64))
+	return m.member().services.backups.Admin().Make(testContext(m.t), new(atomic.Int64), new(atomic.Int64))
 }
 
 func checkNoPlaintext(t *testing.T, target string) {
@@ -124,8 +125,8 @@ func TestRecipients_ChangeOnlyWhenTheVotersWithTheSettingAgree(t *testing.T) {
 	two.setRecipients(next)
 	forgotten.awaitAgreement(next[0])
 	forgotten.awaitArchived()
-	revision := forgotten.member().store.Revision()
-	_, err := Restore(testOptions(t, shortDir(t)), RestoreOptions{File: to, Identity: []byte(newID.String()), AtRevision: revision})
+	revision := forgotten.member().storage.store.Revision()
+	_, err := Restore(testOptions(t, shortDir(t)), restore.Options{File: to, Identity: []byte(newID.String()), AtRevision: revision})
 	must(t, err)
 	checkNoPlaintext(t, to)
 }
@@ -145,7 +146,7 @@ func TestRecipients_ARestoreTakesTheNewest(t *testing.T) {
 	r.awaitAgreement(recipients[0])
 	r.awaitArchived()
 	must(t, r.shutdown())
-	restore := func(request RestoreOptions) (*testMember, string) {
+	restoreWith := func(request restore.Options) (*testMember, string) {
 		o, own := testOptions(t, shortDir(t)), t.TempDir()
 		continuously(&o, own)
 		o.Config.BackupRecipients = nil
@@ -154,13 +155,13 @@ func TestRecipients_ARestoreTakesTheNewest(t *testing.T) {
 		return startMember(t, o), own
 	}
 
-	m, own := restore(RestoreOptions{File: to, AtRevision: early, Identity: []byte(id.String())})
+	m, own := restoreWith(restore.Options{File: to, AtRevision: early, Identity: []byte(id.String())})
 	m.awaitArchived()
 	verifiedRanges(t, own, 1, id)
 	checkNoPlaintext(t, own)
 
 	// Without the newest identity, the value of the named snapshot is known to be outdated.
-	m, own = restore(RestoreOptions{File: filepath.Join(to, named.Name()), Identity: []byte(oldID.String())})
+	m, own = restoreWith(restore.Options{File: filepath.Join(to, named.Name()), Identity: []byte(oldID.String())})
 	m.awaitChainFailure("backup-recipients is not set")
 	if found, err := os.ReadDir(own); len(found) > 0 || err != nil {
 		t.Errorf("the target has %v, %v", found, err)
@@ -177,29 +178,29 @@ func TestRecipients_AreNoneWithoutADecisionOnlyIfTheTargetHasPlaintext(t *testin
 	must(t, err)
 	copied := filepath.Join(t.TempDir(), "copy.db")
 	must(t, os.Link(filepath.Join(to, saved.Name()), copied))
-	restore := func(target string) *testMember {
+	restoreWith := func(target string) *testMember {
 		o := testOptions(t, shortDir(t))
 		continuously(&o, target)
 		o.Config.BackupRecipients = nil
-		_, err := Restore(o, RestoreOptions{File: copied})
+		_, err := Restore(o, restore.Options{File: copied})
 		must(t, err)
 		return startMember(t, o)
 	}
 
-	m := restore(to)
+	m := restoreWith(to)
 	m.awaitArchived()
 	other := *m.d.process.Config()
 	other.BackupTo = t.TempDir()
-	if _, err := m.member().backups.Save(testContext(t), &other, new(atomic.Int64), new(atomic.Int64)); err == nil {
+	if _, err := m.member().services.backups.Save(testContext(t), &other, new(atomic.Int64), new(atomic.Int64)); err == nil {
 		t.Error("the plaintext of one target has decided for another")
 	}
 	must(t, m.shutdown())
-	restore(t.TempDir()).awaitChainFailure("backup-recipients is not set")
+	restoreWith(t.TempDir()).awaitChainFailure("backup-recipients is not set")
 
 	_, recipients := newRecipient()
 	r.setRecipients(recipients)
 	r.awaitArchived()
-	restore(to).awaitChainFailure("backup-recipients is not set")
+	restoreWith(to).awaitChainFailure("backup-recipients is not set")
 }
 
 func TestRecipients_ALearnerWithOthersSavesItsLastWritesForTheClusters(t *testing.T) {
@@ -215,7 +216,7 @@ func TestRecipients_ALearnerWithOthersSavesItsLastWritesForTheClusters(t *testin
 	follower := startMember(t, withoutCluster(o))
 	follower.join(leader.invite(&admin.InviteRequest{Learner: true}))
 	follower.awaitWrite()
-	acknowledged := follower.member().store.Revision()
+	acknowledged := follower.member().storage.store.Revision()
 	must(t, follower.shutdown())
 	if ranges := verifiedRanges(t, to, 1, id); ranges[len(ranges)-1].Last.Revision < acknowledged {
 		t.Errorf("the chain has %v, want revision %d", ranges, acknowledged)

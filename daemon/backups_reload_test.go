@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 func TestBackups_ContinuousOneFollowsReloads(t *testing.T) {
@@ -18,7 +18,7 @@ func TestBackups_ContinuousOneFollowsReloads(t *testing.T) {
 	}
 	to := t.TempDir()
 	r := beginReloading(t, testOptions(t, shortDir(t)))
-	service := r.member().backups
+	service := r.member().services.backups
 	// With an interval of hours, only an archiver that starts with new settings writes a piece.
 	for _, change := range []func(*settings.Config){
 		func(c *settings.Config) {
@@ -31,7 +31,7 @@ func TestBackups_ContinuousOneFollowsReloads(t *testing.T) {
 		r.mustPut("k", "v")
 		must(t, r.reloadWith(change).Err)
 		testprocess.Eventually(t, "the chain has the write", func() error {
-			return want(service.ChainStatus().Newest.Revision, r.member().store.Revision())
+			return want(service.ChainStatus().Newest.Revision, r.member().storage.store.Revision())
 		})
 	}
 	// Both kinds of credentials are missing, so nothing connects.

@@ -22,12 +22,12 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/backup/archive"
-	"github.com/cleatd/cleat/daemon/internal/chain"
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/testsupport/s3server"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/internal/backup/archive"
+	"github.com/cleatd/cleat/internal/backup/chain"
 	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/test/support/s3server"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // cuttable is a network that opens nothing while it is cut.
@@ -103,7 +103,7 @@ func (r *replacement) takeImage(learner Options) (last uint64) {
 	r.learner = beginReloading(t, withoutCluster(learner))
 	r.learner.join(r.leader.invite(&admin.InviteRequest{Learner: true}))
 	r.learner.awaitArchived()
-	last = r.learner.member().node.Status().Last
+	last = r.learner.member().consensus.node.Status().Last
 	must(t, r.learner.shutdown(), r.leader.shutdown(), os.CopyFS(r.image, os.DirFS(r.voter.Config.DataDir)))
 	// The exchange of incarnations stops a voter that returns without a later term.
 	fromImage := r.voter
@@ -124,14 +124,14 @@ func (r *replacement) rollBack() {
 
 // replace truncates the leader's log without a new revision, and lets it send a checkpoint.
 func (r *replacement) replace() {
-	past := r.learner.member().node.Status().Last + 20
-	for r.leader.member().node.Status().First <= past {
+	past := r.learner.member().consensus.node.Status().Last + 20
+	for r.leader.member().consensus.node.Status().First <= past {
 		_, err := r.leader.client.Delete(testContext(r.t), strings.Repeat("absent", 150))
 		must(r.t, err)
 	}
 	r.cut.Store(false)
 	testprocess.Eventually(r.t, "the learner has the leader's state", func() error {
-		if applied := r.learner.member().node.Status().Applied; applied <= past {
+		if applied := r.learner.member().consensus.node.Status().Applied; applied <= past {
 			return fmt.Errorf("it has applied entry %d", applied)
 		}
 		return nil
@@ -164,13 +164,13 @@ func (r *replacement) chains() (all []*chain.Chain) {
 func (r *replacement) wantLostChainKept(before []chain.Range) {
 	r.t.Helper()
 	testprocess.Eventually(r.t, "a chain has the new history", func() error {
-		status := r.learner.member().backups.ChainStatus()
+		status := r.learner.member().services.backups.ChainStatus()
 		if status.Failure != "" || status.Exposure != 0 || status.Chain.Number == 0 {
 			return fmt.Errorf("%+v", status)
 		}
 		return nil
 	})
-	status, all := r.learner.member().backups.ChainStatus(), r.chains()
+	status, all := r.learner.member().services.backups.ChainStatus(), r.chains()
 	if after := all[0].Ranges(); status.Chain.Number != 2 || !slices.Equal(before, after) {
 		r.t.Errorf("the learner writes chain %d of %d, and reports the gap %q\nchain 1 had %v\nand now has %v",
 			status.Chain.Number, len(all), status.Gap, before, after)
@@ -198,7 +198,7 @@ func TestReplacedState_SavesTheLastWriteAtAStop(t *testing.T) {
 	r.replace()
 	r.learner.mustPut("acknowledged", "by the only member with a backup")
 	r.learner.awaitWrite()
-	revision := r.learner.member().store.Revision()
+	revision := r.learner.member().storage.store.Revision()
 	must(t, r.learner.shutdown())
 	if ranges := verifiedRanges(t, r.to, 2); ranges[0].Last.Revision != revision {
 		t.Errorf("chain 2 has %v, want revision %d", ranges, revision)
@@ -309,7 +309,7 @@ func TestReplacedState_ComparesABaseThatWasInFlight(t *testing.T) {
 	link.slow.Store(true)
 	r.learner = beginReloading(t, o)
 	awaitRequests(t, "a base is in flight", &link.held, 1)
-	lost := chain.ID{Cluster: r.learner.member().view.ClusterID, Number: 1}
+	lost := chain.ID{Cluster: r.learner.member().view.get().ClusterID, Number: 1}
 	surplus := lost.String() + "/00000000000000000000-abandoned.base.zst"
 	bucket.Put(surplus, nil, 0)
 	r.rollBack()

@@ -15,20 +15,20 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/cleatd/cleat/backup"
-	"github.com/cleatd/cleat/backup/archive"
-	"github.com/cleatd/cleat/backup/file"
-	"github.com/cleatd/cleat/daemon/internal/source"
+	"github.com/cleatd/cleat/daemon/restore"
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/testsupport/s3server"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/internal/backup"
+	"github.com/cleatd/cleat/internal/backup/archive"
+	"github.com/cleatd/cleat/internal/backup/file"
+	"github.com/cleatd/cleat/test/support/s3server"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // plaintext is the backup-recipients of the tests that read backups without an identity.
 var plaintext = []string{settings.NoEncryption}
 
 func (m *member) listBackups(t *testing.T) ([]archive.Backup, error) {
-	store, err := m.backups.Admin().Store()
+	store, err := m.services.backups.Admin().Store()
 	if err != nil {
 		return nil, err
 	}
@@ -43,15 +43,15 @@ func TestBackups_AreSnapshotsOfTheCluster(t *testing.T) {
 	m := startMember(t, o)
 	for i := range 3 {
 		m.mustPut("k", fmt.Sprint(i))
-		if _, err := m.member().backups.Save(testContext(t), m.d.process.Config(), new(atomic.Int64), new(atomic.Int64)); err != nil {
+		if _, err := m.member().services.backups.Save(testContext(t), m.d.process.Config(), new(atomic.Int64), new(atomic.Int64)); err != nil {
 			t.Fatal(err)
 		}
 	}
 	all, err := m.member().listBackups(t)
-	if err != nil || len(all) != 1 || all[0].Revision != m.member().store.Revision() {
-		t.Fatalf("%+v, %v, want one of revision %d", all, err, m.member().store.Revision())
+	if err != nil || len(all) != 1 || all[0].Revision != m.member().storage.store.Revision() {
+		t.Fatalf("%+v, %v, want one of revision %d", all, err, m.member().storage.store.Revision())
 	}
-	if b, err := m.member().backups.Admin().Make(testContext(t), new(atomic.Int64), new(atomic.Int64)); err != nil || !b.Manual {
+	if b, err := m.member().services.backups.Admin().Make(testContext(t), new(atomic.Int64), new(atomic.Int64)); err != nil || !b.Manual {
 		t.Errorf("backup now has saved %+v, %v, want a manual backup", b, err)
 	}
 	saved, err := file.Open(filepath.Join(o.Config.BackupTo, all[0].Name()), false)
@@ -101,7 +101,7 @@ func TestBackups_ToABucket(t *testing.T) {
 				t.Fatal(err)
 			}
 			testprocess.Eventually(t, "a backup or its failure", func() error {
-				why := r.member().backups.Failure()
+				why := r.member().services.backups.Failure()
 				if want != "" && (!strings.Contains(why, want)) || want == "" && len(s.Keys()) != 1 {
 					return fmt.Errorf("the status has %v, the bucket %v", why, s.Keys())
 				}
@@ -113,7 +113,7 @@ func TestBackups_ToABucket(t *testing.T) {
 		t.Fatal(err)
 	}
 	testprocess.Eventually(t, "the addressing takes effect", func() error {
-		if why := r.member().backups.Failure(); !strings.Contains(why, "virtual-host needs a host name") {
+		if why := r.member().services.backups.Failure(); !strings.Contains(why, "virtual-host needs a host name") {
 			return fmt.Errorf("the status has %v", why)
 		}
 		return nil
@@ -141,7 +141,7 @@ func TestBackups_StatusGathersNoMetrics(t *testing.T) {
 		return 0
 	}))
 	testprocess.Eventually(t, "the status has the backup", func() error {
-		if m.member().backups.Schedule().GetNewest() == nil {
+		if m.member().services.backups.Schedule().GetNewest() == nil {
 			return errors.New("it has none")
 		}
 		return nil
@@ -158,12 +158,12 @@ func TestBackups_WithoutTheirDisk(t *testing.T) {
 	o.Config.BackupRecipients = plaintext
 	m := startMember(t, o)
 	testprocess.Eventually(t, "the status has the reason", func() error {
-		if why := m.member().backups.Failure(); !strings.Contains(why, "mount its disk") {
+		if why := m.member().services.backups.Failure(); !strings.Contains(why, "mount its disk") {
 			return errors.New("it has none")
 		}
 		return nil
 	})
-	_, err := m.member().backups.Save(testContext(t), m.d.process.Config(), new(atomic.Int64), new(atomic.Int64))
+	_, err := m.member().services.backups.Save(testContext(t), m.d.process.Config(), new(atomic.Int64), new(atomic.Int64))
 	if err == nil || !strings.Contains(err.Error(), "create the directory above it, or mount its disk") {
 		t.Errorf("%v", err)
 	}
@@ -185,7 +185,7 @@ func TestBackups_FromTheFutureAreNeitherRestoredNorPreferred(t *testing.T) {
 		t.Fatal(err)
 	}
 	saved := m.putAndBackUp(&c)
-	r, err := Restore(testOptions(t, shortDir(t)), RestoreOptions{File: c.BackupTo})
+	r, err := Restore(testOptions(t, shortDir(t)), restore.Options{File: c.BackupTo})
 	if err != nil || r.SourceRevision != saved.Revision || r.DatedLater != future.Name() {
 		t.Errorf("%+v, %v, want revision %d", r, err, saved.Revision)
 	}
@@ -222,8 +222,8 @@ func TestBackups_KeepWhatAnOldDiskImageHasLost(t *testing.T) {
 	if all, err := (archive.Folder{Path: c.BackupTo}).List(t.Context()); err != nil || len(all) != 2 || all[0] != lost || all[1] != last {
 		t.Errorf("left are %v, %v, want %v and %v", all, err, lost, last)
 	}
-	_, err := Restore(testOptions(t, shortDir(t)), RestoreOptions{File: c.BackupTo})
-	if !errors.Is(err, source.ErrWhich) || !strings.Contains(err.Error(), lost.Name()) || !strings.Contains(err.Error(), last.Name()) {
+	_, err := Restore(testOptions(t, shortDir(t)), restore.Options{File: c.BackupTo})
+	if !errors.Is(err, restore.ErrWhichBackup) || !strings.Contains(err.Error(), lost.Name()) || !strings.Contains(err.Error(), last.Name()) {
 		t.Fatalf("a restore of the folder: %v", err)
 	}
 	// An outdated member of a healthy cluster leaves the same marker.
@@ -234,7 +234,7 @@ func TestBackups_KeepWhatAnOldDiskImageHasLost(t *testing.T) {
 	if err := os.Remove(filepath.Join(c.BackupTo, marker)); err != nil {
 		t.Fatal(err)
 	}
-	if r, err := Restore(testOptions(t, shortDir(t)), RestoreOptions{File: c.BackupTo}); err != nil || r.SourceRevision != last.Revision {
+	if r, err := Restore(testOptions(t, shortDir(t)), restore.Options{File: c.BackupTo}); err != nil || r.SourceRevision != last.Revision {
 		t.Errorf("a restore without the marker: %+v, %v, want revision %d", r, err, last.Revision)
 	}
 }
@@ -244,7 +244,7 @@ func (m *testMember) putAndBackUp(c *settings.Config) archive.Backup {
 	if err := m.put("k", 10); err != nil {
 		m.t.Fatal(err)
 	}
-	saved, err := m.member().backups.Save(testContext(m.t), c, new(atomic.Int64), new(atomic.Int64))
+	saved, err := m.member().services.backups.Save(testContext(m.t), c, new(atomic.Int64), new(atomic.Int64))
 	if err != nil {
 		m.t.Fatal(err)
 	}
@@ -266,11 +266,11 @@ func TestBackups_WithKeysThatCannotDelete(t *testing.T) {
 
 	o := testOptions(t, shortDir(t))
 	o.Config.BackupS3Endpoint, o.Config.BackupS3CAFile, o.Config.BackupS3Addressing = s.URL, s.CAFile, "virtual-host"
-	if _, err := Restore(o, RestoreOptions{File: c.BackupTo}); err == nil || !strings.Contains(err.Error(), "virtual-host needs a host name") {
+	if _, err := Restore(o, restore.Options{File: c.BackupTo}); err == nil || !strings.Contains(err.Error(), "virtual-host needs a host name") {
 		t.Errorf("a restore ignores backup-s3-addressing: %v", err)
 	}
 	o.Config.BackupS3Addressing = "path"
-	if r, err := Restore(o, RestoreOptions{File: c.BackupTo}); err != nil || r.SourceRevision != last.Revision {
+	if r, err := Restore(o, restore.Options{File: c.BackupTo}); err != nil || r.SourceRevision != last.Revision {
 		t.Errorf("%+v, %v, want revision %d", r, err, last.Revision)
 	}
 }
@@ -295,7 +295,7 @@ func TestBackups_LeaveTheReserveOfTheirDisk(t *testing.T) {
 	c.BackupTo = to
 	c.BackupRecipients = plaintext
 	for _, when := range []string{"during", "before"} {
-		_, err := m.member().backups.Save(testContext(t), &c, new(atomic.Int64), new(atomic.Int64))
+		_, err := m.member().services.backups.Save(testContext(t), &c, new(atomic.Int64), new(atomic.Int64))
 		if left, _ := os.ReadDir(to); err == nil || !strings.Contains(err.Error(), "another disk") || len(left) > 0 {
 			t.Errorf("with 5 MiB from %s a backup of 10 MB: %v, and %v is left", when, err, left)
 		}

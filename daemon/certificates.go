@@ -5,162 +5,91 @@ package daemon
 import (
 	"context"
 	"fmt"
-	"net/http"
-	"os"
-	"path/filepath"
 	"slices"
+	"time"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/cluster"
-	"github.com/cleatd/cleat/daemon/internal/diagnosis"
-	"github.com/cleatd/cleat/daemon/internal/outside"
-	"github.com/cleatd/cleat/daemon/internal/process"
+	"github.com/cleatd/cleat/daemon/cluster"
+	"github.com/cleatd/cleat/daemon/process"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/state"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/pki/audit"
-	"github.com/cleatd/cleat/pki/ca"
-	"github.com/cleatd/cleat/state"
+	"github.com/cleatd/cleat/pki/outside"
 )
 
-// openExistingCertificates opens the certificates of a member that has some. It
-// needs no leader: the other members may be waiting for this one to form a
-// quorum.
-func (m *member) openExistingCertificates() error {
-	if _, err := os.Stat(filepath.Join(m.PKIDir(), "ca.json")); err != nil {
-		return nil // no earlier start has created or loaded the CA
-	}
-	return m.openPKI(context.Background(), true)
+// certificates are a member's CA, and the certificates and outside CAs of its client port.
+type certificates struct {
+	process *process.Process
+	machine *state.Machine
+
+	ledger    ledger
+	authority *pki.Authority
+	port      *outside.Port
 }
 
-// openExistingPeers opens the peer listener of a member that is not alone.
-func (m *member) openExistingPeers() error {
-	if m.pki == nil && m.view.HasOtherVoters() { // the ledger has the CA, but a read of it needs the others
-		return settings.Refusef("%s is missing, and this member cannot connect to the others without it: "+
-			"run cleatctl member remove and cleatctl invite on another member, "+
-			"and cleatd join with the printed arguments here",
-			filepath.Join(m.PKIDir(), "ca.json"))
-	}
-	if m.pki != nil && m.HasPeers(m.node) {
-		m.openPeers()
-	}
-	return nil
-}
-
-// acceptPeers opens the peer listener if openExistingPeers has not.
-func (m *member) acceptPeers() error {
-	if m.adminServer == nil {
-		m.openPeers()
-	}
-	return nil
-}
-
-// openCertificates creates the CA and the first certificates of a new cluster.
-func (m *member) openCertificates(ctx context.Context) error {
-	if m.pki != nil {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, cluster.StartTimeout)
-	defer cancel()
-	return m.openPKI(ctx, false)
-}
-
-func (m *member) openPKI(ctx context.Context, offline bool) error {
-	c, err := m.PKIConfig()
+// openCertificates loads the member's certificates, and creates the CA of a new cluster. If offline
+// is set, it needs no leader, and view may still be unset.
+func openCertificates(
+	ctx context.Context, t *process.Tasks, machine *state.Machine, view *late[cluster.View], offline bool,
+) (*certificates, error) {
+	config, err := t.PKIConfig()
 	if err != nil {
-		return err
+		return nil, err
 	}
-	c.Offline, c.Ledger, c.Replica = offline, ledger{m}, localLedger{m.machine}
-	c.Removed, c.RemovedChanged, c.ConfirmedTime = m.machine.Removed, m.machine.MembersChanged, m.machine.ConfirmedTime
-	c.Members = func() []uint64 { return m.view.MemberIDs() } // m.view is set later
-	c.Replaying = func() bool { return m.view.Node.Status().Replaying }
-	c.FetchClusterKey = func(ctx context.Context, r pki.ClusterKeyRequest) ([]byte, error) {
-		return fetchKey(ctx, m.view, r)
+	c := &certificates{process: t.Process, machine: machine, ledger: ledger{machine, view}}
+	config.Offline = offline
+	config.Ledger, config.Replica = c.ledger, localLedger{machine}
+	config.Removed, config.RemovedChanged = machine.Removed, machine.MembersChanged
+	config.ConfirmedTime = machine.ConfirmedTime
+	config.Members = func() []uint64 { return view.get().MemberIDs() }
+	config.Replaying = func() bool { return view.get().Node.Status().Replaying }
+	config.FetchClusterKey = func(ctx context.Context, r pki.ClusterKeyRequest) ([]byte, error) {
+		return fetchKey(ctx, view.get(), r)
 	}
-	m.pki, err = pki.Open(ctx, c)
-	if diagnosis.IsAny(err, pki.ErrClusterKey, pki.ErrLocked, pki.ErrName, pki.ErrTTL, pki.ErrFormat) {
-		return fmt.Errorf("%w: %w", ErrConfig, err)
+	c.authority, err = pki.Open(ctx, config)
+	if process.IsAny(err, pki.ErrClusterKey, pki.ErrLocked, pki.ErrName, pki.ErrTTL, pki.ErrFormat) {
+		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
 	if err != nil {
-		return err
+		return nil, err
 	}
-	m.port = outside.Open(process.OutsideConfig(m.Config()), m.pki, m.Log)
-	m.port.Register(m.Registry)
-	return nil
+	c.port = outside.Open(process.OutsideConfig(t.Config()), c.authority, t.Log)
+	c.port.Register(t.Registry)
+	return c, nil
 }
 
-func (m *member) hasRootRole(user string) bool { return m.machine.Rules().HasRole(user, "root") }
-
-// wildcardNotices reports the connected clients from which a wildcard withholds the role root.
-// There are none until the member serves clients; other members may ask before.
-func (m *member) wildcardNotices() []*admin.Notice {
-	if server := m.activity.server.Load(); server != nil {
-		return m.port.AdministratorNotices(server.WildcardAdministrators())
-	}
-	return nil
-}
+func (c *certificates) hasRootRole(user string) bool { return c.machine.Rules().HasRole(user, "root") }
 
 // describeAccess adds what this member's settings change for the clients of a source.
-func (m *member) describeAccess(found *admin.FollowInventory) {
-	found.TrustedCaUsers = m.Config().TrustedCAUsers
-	found.RestrictsAdministration = m.Config().Administrators == settings.RootAdministrator
-	users := m.machine.Rules().Users()
-	administrators := slices.DeleteFunc(users, func(user string) bool { return !m.hasRootRole(user) })
-	for _, n := range m.port.AdministratorNotices(administrators) {
+func (c *certificates) describeAccess(found *admin.FollowInventory) {
+	found.TrustedCaUsers = c.process.Config().TrustedCAUsers
+	found.RestrictsAdministration = c.process.Config().Administrators == settings.RootAdministrator
+	users := c.machine.Rules().Users()
+	administrators := slices.DeleteFunc(users, func(user string) bool { return !c.hasRootRole(user) })
+	for _, n := range c.port.AdministratorNotices(administrators) {
 		found.WildcardAdministrators = append(found.WildcardAdministrators, n.What+"; "+n.Advice)
 	}
 }
 
 // followOutsideFiles polls only while the settings name a file.
-func (m *member) followOutsideFiles(ctx context.Context) error {
+func (c *certificates) followOutsideFiles(ctx context.Context) error {
 	names := []string{"trusted-ca-file", "cert-file"}
-	return m.Settings.Run(ctx, names, func(ctx context.Context, c *settings.Config) error {
-		if len(c.TrustedCAFiles) == 0 && c.CertFile == "" {
+	return c.process.Settings.Run(ctx, names, func(ctx context.Context, config *settings.Config) error {
+		if len(config.TrustedCAFiles) == 0 && config.CertFile == "" {
 			return nil
 		}
-		return m.port.Run(ctx)
+		return c.port.Run(ctx)
 	})
 }
 
-func (m *member) openCA() (err error) {
-	login := ca.NewLogin(m.pki, func() []string { return clientEndpoints(m.machine) }, m.Log)
-	m.ca, err = ca.New(ca.Config{
-		Authority: m.pki, Version: m.version, Policy: m.Config().ACMEPolicy(),
-		Handlers: map[string]http.Handler{ca.LoginPrefix: login},
-		Logger:   m.Log, Registerer: m.Registry,
+// hasOwnClients reports whether the audit log has a valid client certificate that an
+// administrator has issued. Logins do not count: cleatctl and agents accept the member anyway.
+func (c *certificates) hasOwnClients() bool {
+	all, _ := c.authority.Issuances() // without them, status gives a warning that it might have omitted
+	return slices.ContainsFunc(all, func(i pki.Issuance) bool {
+		return i.Profile == pki.Client && i.ByAdministrator() && !i.Revoked && time.Now().Before(i.NotAfter)
 	})
-	return err
-}
-
-func clientEndpoints(machine *state.Machine) []string {
-	var urls []string
-	for _, record := range machine.Members() {
-		if !record.Unstarted {
-			urls = append(urls, record.ClientURLs...)
-		}
-	}
-	return urls
-}
-
-// closeRevokedConnections closes the connections of revoked certificates and of
-// removed members as soon as this member's state contains the revocation or
-// removal, and those of outside CAs that are no longer trusted.
-func (m *member) closeRevokedConnections(ctx context.Context) error {
-	for {
-		revoked, removed := m.pki.RevocationsChanged(), m.machine.MembersChanged()
-		m.server.CloseRevoked(m.pki.RevokedClient)
-		m.ca.CloseRevoked(m.pki.Revoked)
-		if m.peers != nil {
-			m.peers.CloseRevoked(m.pki.Revoked)
-			m.peers.ReleaseRemoved(m.machine.Removed)
-		}
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-revoked:
-		case <-removed:
-		case <-m.port.Changed():
-		}
-	}
 }
 
 func auditRefused(authority *pki.Authority, listener string) func(reason, remote string, err error) {

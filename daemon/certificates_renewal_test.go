@@ -29,7 +29,10 @@ var (
 // pause. No request may fail, and no connection between members may outlive its
 // certificate.
 func TestCertificateRenewal_FailsNoRequest(t *testing.T) {
-	members := startThreeWith(t, func(o *Options) { o.Config.CertTTL = *certificateLife })
+	members := startThreeWith(t, func(o *Options) {
+		o.keepLeader()
+		o.Config.CertTTL = *certificateLife
+	})
 	ctx, stop := context.WithCancel(t.Context())
 	var load errgroup.Group
 	for i, m := range members {
@@ -72,7 +75,7 @@ func (m *testMember) certificates(had map[string]map[string]bool) map[string]boo
 	if had[name] == nil {
 		had[name] = map[string]bool{}
 	}
-	for _, c := range m.member().pki.Certificates() {
+	for _, c := range m.member().certificates.authority.Certificates() {
 		if c.Kind == "member" {
 			had[name][c.SerialNumber.String()] = true
 		}
@@ -143,9 +146,9 @@ func TestCertificateRenewal_AfterTheWholeClusterExpired(t *testing.T) {
 		t.Error(err)
 	}
 	for _, m := range members { // certificates issued without a quorum are recorded later
-		serial := m.member().pki.Certificates()[2].SerialNumber.String()
+		serial := m.member().certificates.authority.Certificates()[2].SerialNumber.String()
 		m.awaitStatus(func(*admin.StatusResponse) error {
-			raw, err := m.member().machine.LedgerGet(time.Now(), "pki/x509_certs", []byte(serial))
+			raw, err := m.member().storage.machine.LedgerGet(time.Now(), "pki/x509_certs", []byte(serial))
 			if err == nil && raw == nil {
 				err = fmt.Errorf("certificate %s is not recorded", serial)
 			}

@@ -21,10 +21,10 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/listen"
-	"github.com/cleatd/cleat/internal/testsupport/testca"
+	"github.com/cleatd/cleat/daemon/listen"
+	"github.com/cleatd/cleat/internal/state"
 	"github.com/cleatd/cleat/pki"
-	"github.com/cleatd/cleat/state"
+	"github.com/cleatd/cleat/test/support/testca"
 )
 
 // watchingClient is a client over TLS with an open watch, and another one
@@ -126,7 +126,7 @@ func serialOf(files *tls.Config) string {
 
 // serial returns the serial number of the member's certificate.
 func (m *testMember) serial() string {
-	for _, c := range m.member().pki.Certificates() {
+	for _, c := range m.member().certificates.authority.Certificates() {
 		if c.Kind == "member" {
 			return c.SerialNumber.String()
 		}
@@ -138,7 +138,7 @@ func (m *testMember) serial() string {
 func (m *testMember) awaitRevoked(serial string) {
 	m.t.Helper()
 	m.awaitStatus(func(*admin.StatusResponse) error {
-		der, err := m.member().pki.CRL("")
+		der, err := m.member().certificates.authority.CRL("")
 		if err != nil {
 			return err
 		}
@@ -158,18 +158,18 @@ func (m *testMember) awaitRevoked(serial string) {
 // The state recognizes a revocation by the name of its bucket, which package pki chooses.
 func TestRevocation_IsCountedByTheState(t *testing.T) {
 	m := startMember(t, testOptions(t, shortDir(t)))
-	m.awaitStatus(func(*admin.StatusResponse) error { return want(m.member().machine.Format(), state.Format) })
-	version := func() uint64 { return m.member().machine.Revocations().Version }
+	m.awaitStatus(func(*admin.StatusResponse) error { return want(m.member().storage.machine.Format(), state.Format) })
+	version := func() uint64 { return m.member().storage.machine.Revocations().Version }
 	before := version()
 	alice := m.issue()
 	must(t, want(version(), before))
 	m.revoke(serialOf(alice))
 	must(t, want(version(), before+1))
 	outside := testca.Root(t, "corp").Client(t, "bob")
-	_, err := m.member().pki.Revoke(testContext(t), pki.RevokeRequest{DER: outside.Raw, Outside: true})
+	_, err := m.member().certificates.authority.Revoke(testContext(t), pki.RevokeRequest{DER: outside.Raw, Outside: true})
 	must(t, err, want(version(), before+2))
-	must(t, m.member().pki.Rotate(testContext(t), pki.RotateIntermediate, pki.StepTrusted), want(version(), before+2))
-	must(t, m.member().pki.Abort(testContext(t)), want(version(), before+3)) // it drops the new intermediate
+	must(t, m.member().certificates.authority.Rotate(testContext(t), pki.RotateIntermediate, pki.StepTrusted), want(version(), before+2))
+	must(t, m.member().certificates.authority.Abort(testContext(t)), want(version(), before+3)) // it drops the new intermediate
 }
 
 func TestRevocation_ClosesClientConnections(t *testing.T) {
@@ -210,7 +210,7 @@ func TestRevocation_ClosesClientConnections(t *testing.T) {
 func (m *testMember) checkCRL(serial string) {
 	m.t.Helper()
 	roots := x509.NewCertPool()
-	roots.AppendCertsFromPEM(m.member().pki.Bundle())
+	roots.AppendCertsFromPEM(m.member().certificates.authority.Bundle())
 	web := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots, ServerName: "localhost"}, DisableKeepAlives: true}}
 	for _, path := range []string{"/crl", "/1.0/crl?pem"} {
 		response, err := web.Get("https://" + m.d.process.Listeners.Status().Ca + path)
@@ -244,7 +244,7 @@ func TestRevocation_SurvivesRestartAndCheckpoint(t *testing.T) {
 	one, three := members[0], members[2]
 	alice, bob := one.issue(), one.issue()
 	one.revoke(serialOf(alice))
-	last := three.member().node.Status().Last
+	last := three.member().consensus.node.Status().Last
 	if err := three.shutdown(); err != nil {
 		t.Error(err)
 	}
@@ -320,7 +320,7 @@ func TestRevocation_OfAnAbsentMember(t *testing.T) {
 func TestRevocation_OfARemovedMember(t *testing.T) {
 	members := startThreeWith(t, func(o *Options) { o.faults.ignoreRemoval = true })
 	removed, other := members[2], members[0]
-	files := removed.member().pki.PeerDialTLS(0)
+	files := removed.member().certificates.authority.PeerDialTLS(0)
 	conn, err := tls.Dial("tcp", other.d.process.Listeners.Named(listen.Client)[0].Addr().String(), files)
 	if err != nil {
 		t.Fatal(err)

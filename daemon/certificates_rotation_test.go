@@ -69,7 +69,7 @@ func (m *testMember) awaitRotationStep(step string) *admin.CAStatusResponse {
 func (m *testMember) roots() map[string]*x509.CertPool {
 	m.t.Helper()
 	found := map[string]*x509.CertPool{}
-	for rest := m.member().pki.Bundle(); ; {
+	for rest := m.member().certificates.authority.Bundle(); ; {
 		var block *pem.Block
 		block, rest = pem.Decode(rest)
 		if block == nil {
@@ -177,7 +177,7 @@ func (c caClients) startLoad(t *testing.T, members []*testMember) (stop func() e
 // The rotation runs under load from clients of both roots, and the leader
 // changes at each step.
 func TestCARotation_FailsNoConnection(t *testing.T) {
-	members := startThree(t)
+	members := startThreeWith(t, (*Options).keepLeader)
 	all := caClients{map[string]*tls.Config{"of before": members[0].issue()}, members[0].roots()}
 	before := maps.Clone(all.roots)
 	stop := all.startLoad(t, members)

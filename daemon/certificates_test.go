@@ -27,15 +27,15 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/cluster"
-	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/cluster"
+	"github.com/cleatd/cleat/daemon/listen"
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
 // health sends a health check to the CA listener.
 func (m *testMember) health(address string) error {
 	roots := x509.NewCertPool()
-	roots.AppendCertsFromPEM(m.member().pki.Bundle())
+	roots.AppendCertsFromPEM(m.member().certificates.authority.Bundle())
 	c := http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots, ServerName: "localhost"}, DisableKeepAlives: true}}
 	response, err := c.Get("https://" + address + "/health")
 	if err != nil {
@@ -151,11 +151,11 @@ func TestClusterKey_RefusedToNonMembers(t *testing.T) {
 	removed := members[2]
 	removed.d.faults.ignoreRemoval = true
 	ask := func() error {
-		at, listed := cluster.FindMember(removed.member().node.Members(), members[0].d.process.Dir.MemberID())
+		at, listed := cluster.FindMember(removed.member().consensus.node.Members(), members[0].d.process.Dir.MemberID())
 		if !listed {
 			t.Fatal("the member does not know the others")
 		}
-		return removed.member().peers.Invoke(testContext(t), at.ID, at.Address, admin.Peer_ClusterKey_FullMethodName,
+		return removed.member().consensus.peers.Invoke(testContext(t), at.ID, at.Address, admin.Peer_ClusterKey_FullMethodName,
 			&admin.ClusterKeyRequest{Want: s.ClusterKey.Id, Have: []string{"ffffffffffffffff"}}, new(admin.ClusterKeyResponse))
 	}
 	if err := ask(); status.Code(err) != codes.FailedPrecondition {

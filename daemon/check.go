@@ -14,14 +14,15 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cleatd/cleat/api/accesslog"
-	"github.com/cleatd/cleat/daemon/internal/credential"
-	"github.com/cleatd/cleat/daemon/internal/datadir"
-	"github.com/cleatd/cleat/daemon/internal/lifecycle"
-	"github.com/cleatd/cleat/daemon/internal/outside"
-	"github.com/cleatd/cleat/daemon/internal/process"
+	"github.com/cleatd/cleat/daemon/api/accesslog"
+	"github.com/cleatd/cleat/daemon/credential"
+	"github.com/cleatd/cleat/daemon/datadir"
+	"github.com/cleatd/cleat/daemon/lifecycle"
+	"github.com/cleatd/cleat/daemon/process"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/backup/s3"
 	"github.com/cleatd/cleat/pki"
+	"github.com/cleatd/cleat/pki/outside"
 )
 
 // Check returns the configuration, given as to [settings.Load], and all problems
@@ -59,7 +60,7 @@ func Check(path string, environ []string, flags map[string]string) (settings.Con
 	}
 	service := c
 	service.AuthToken = credential.Redirect(c.AuthToken)
-	add(append(checkMember(&service), checkAccessLog(&c), checkClusterToken(&c))...)
+	add(append(checkMember(&service), checkAccessLog(&c), checkClusterToken(&c), checkS3Keys(&c))...)
 	add(checkOutsideFiles(new(settings.Config), &c)...)
 	return c, found.ErrorOrNil()
 }
@@ -126,6 +127,17 @@ func checkClusterToken(c *settings.Config) error {
 		return nil
 	}
 	_, err := credential.ClusterToken(c)
+	return err
+}
+
+// checkS3Keys is not in checkMember: a member starts although its backups fail.
+func checkS3Keys(c *settings.Config) error {
+	hasBucket := s3.IsURL(c.BackupTo) || s3.IsURL(c.ContinuousBackupTo)
+	path, _ := credential.Path(credential.S3) // the backups report a file that is out of reach
+	if !hasBucket || path == "" {
+		return nil
+	}
+	_, err := credential.S3Keys()
 	return err
 }
 

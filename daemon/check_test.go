@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cleatd/cleat/daemon/credential"
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
@@ -167,4 +168,17 @@ func writeConfig(t *testing.T, text string) string {
 		t.Fatal(err)
 	}
 	return path
+}
+
+func TestCheck_ReadsTheKeysOfABucket(t *testing.T) {
+	credentials := t.TempDir()
+	t.Setenv("CREDENTIALS_DIRECTORY", credentials)
+	keys := "AWS_ACCESS_KEY_ID=id AWS_SECRET_ACCESS_KEY=secret\n"
+	if err := os.WriteFile(filepath.Join(credentials, credential.S3), []byte(keys), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	_, err := Check("", nil, map[string]string{"data-dir": t.TempDir(), "backup-to": "s3://backups/cleat"})
+	if err == nil || !strings.Contains(err.Error(), "one assignment on each line") {
+		t.Errorf("got %v, want the mistake in the keys", err)
+	}
 }

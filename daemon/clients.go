@@ -3,41 +3,36 @@
 package daemon
 
 import (
-	"slices"
-	"time"
-
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/clienttls"
-	"github.com/cleatd/cleat/daemon/internal/listen"
-	"github.com/cleatd/cleat/pki"
+	"github.com/cleatd/cleat/daemon/api"
+	"github.com/cleatd/cleat/pki/outside"
 )
 
-// monitorClients starts to report the certificates and handshakes of the server's clients. It
-// must be called before the server has a TLS listener.
-func (m *member) monitorClients() error {
-	monitor := clienttls.New(m.server.Connections, m.pki, m.Log)
-	m.clients.Store(monitor)
-	return m.Registry.Register(monitor)
+// clientReports tells the status what the client server knows. Other members may ask for the status
+// before this one serves clients; there is nothing to report until then.
+type clientReports struct {
+	server  late[*api.Server]
+	monitor late[*outside.ClientMonitor]
 }
 
-func (m *member) onRefusedClient(reason, remote string, err error) {
-	m.clients.Load().Refused(reason, remote, err)
-	auditRefused(m.pki, listen.Client)(reason, remote, err)
+// isFarBehind reports whether the member turns clients away because it lags behind its leader.
+func (c *clientReports) isFarBehind() bool {
+	server := c.server.get()
+	return server != nil && server.Standing() == api.Behind
 }
 
-// clientNotices returns none until the member serves clients; other members may ask before.
-func (m *member) clientNotices() []*admin.Notice {
-	if monitor := m.clients.Load(); monitor != nil {
-		return monitor.Notices()
+// wildcardNotices reports the connected clients from which a wildcard withholds the role root.
+func (c *clientReports) wildcardNotices(port *outside.Port) []*admin.Notice {
+	if server := c.server.get(); server != nil {
+		return port.AdministratorNotices(server.WildcardAdministrators())
 	}
 	return nil
 }
 
-// hasOwnClients reports whether the audit log has a valid client certificate that an
-// administrator has issued. Logins do not count: cleatctl and agents accept the member anyway.
-func (m *member) hasOwnClients() bool {
-	all, _ := m.pki.Issuances() // without them, status gives a warning that it might have omitted
-	return slices.ContainsFunc(all, func(i pki.Issuance) bool {
-		return i.Profile == pki.Client && i.ByAdministrator() && !i.Revoked && time.Now().Before(i.NotAfter)
-	})
+// certificateNotices reports problems with the certificates and handshakes of clients.
+func (c *clientReports) certificateNotices() []*admin.Notice {
+	if monitor := c.monitor.get(); monitor != nil {
+		return monitor.Notices()
+	}
+	return nil
 }

@@ -15,10 +15,10 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/doctor"
-	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/listen"
 	"github.com/cleatd/cleat/internal/certificate"
-	"github.com/cleatd/cleat/internal/testsupport/testca"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testca"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 func TestClients_StatusNamesExpiringAndFailingOnes(t *testing.T) {
@@ -48,7 +48,7 @@ func TestClients_StatusNamesExpiringAndFailingOnes(t *testing.T) {
 		t.Errorf("%v failing hosts", n)
 	}
 
-	partial, err := m.member().adminServer.PartialStatus(testContext(t), new(admin.StatusRequest))
+	partial, err := m.member().admin.server.PartialStatus(testContext(t), new(admin.StatusRequest))
 	if text := fmt.Sprint(partial.GetNotices()); err != nil || strings.Count(text, "with its clients") != 2 || strings.Contains(text, "billing") || strings.Contains(text, "127.0.0.1") {
 		t.Errorf("other users see %s, %v", text, err)
 	}
@@ -63,7 +63,7 @@ func TestClients_StatusNamesExpiringAndFailingOnes(t *testing.T) {
 
 func TestClients_RenewalsAreFoundInTheAuditLog(t *testing.T) {
 	m := startMember(t, advertisedOptions(t, "one"))
-	files, authority := m.issue(), m.member().pki
+	files, authority := m.issue(), m.member().certificates.authority
 	_, request, err := certificate.NewRequest("")
 	must(t, err)
 	chain, err := authority.RenewClient(testContext(t), files.Certificates[0].Leaf, request)
@@ -83,10 +83,10 @@ func TestClients_ScheduledCertificatesAreMarkedInTheAuditLog(t *testing.T) {
 	m := startMember(t, advertisedOptions(t, "one"))
 	_, request, err := certificate.NewRequest("app")
 	must(t, err)
-	issued, err := m.member().adminServer.IssueCertificate(testContext(t), &admin.IssueCertificateRequest{Csr: request, Profile: "client", Scheduled: true})
+	issued, err := m.member().admin.server.IssueCertificate(testContext(t), &admin.IssueCertificateRequest{Csr: request, Profile: "client", Scheduled: true})
 	must(t, err)
 	testprocess.Eventually(t, "the issuance is recorded", func() error {
-		all, err := m.member().pki.Issuances()
+		all, err := m.member().certificates.authority.Issuances()
 		for _, i := range all {
 			if i.Serial == issued.Serial && i.Scheduled {
 				return nil

@@ -14,7 +14,6 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/divergence"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/hexid"
 )
@@ -40,13 +39,13 @@ func startThreeWithKey(t *testing.T, change func(*Options)) []*testMember {
 // blameLast has the first member find that the last one's data differs.
 func blameLast(t *testing.T, members []*testMember) {
 	t.Helper()
-	hashes := map[uint64]divergence.Hash{}
+	hashes := map[uint64]uint32{}
 	for _, m := range members {
-		hashes[m.d.process.Dir.MemberID()] = divergence.Hash{Sum: 1}
+		hashes[m.d.process.Dir.MemberID()] = 1
 	}
-	hashes[members[len(members)-1].d.process.Dir.MemberID()] = divergence.Hash{Sum: 2}
-	members[0].newComparison().Confirm(testContext(t), func() map[uint64]divergence.Hash { return hashes })
-	if alarms := members[0].member().machine.Alarms(); len(alarms) != 1 {
+	hashes[members[len(members)-1].d.process.Dir.MemberID()] = 2
+	members[0].newComparison().Confirm(testContext(t), func() map[uint64]uint32 { return hashes })
+	if alarms := members[0].member().storage.machine.Alarms(); len(alarms) != 1 {
 		t.Fatalf("alarms: %v", alarms)
 	}
 }
@@ -59,7 +58,7 @@ func (m *testMember) disarmAll() {
 func (m *testMember) awaitNoReceipt(removed uint64) {
 	m.t.Helper()
 	m.awaitStatus(func(*admin.StatusResponse) error {
-		if receipt, _ := m.member().machine.LedgerGet(time.Now(), "members/receipts", []byte(hexid.Padded(removed))); receipt != nil {
+		if receipt, _ := m.member().storage.machine.LedgerGet(time.Now(), "members/receipts", []byte(hexid.Padded(removed))); receipt != nil {
 			return errors.New("the receipt would allow the deletion after the alarm")
 		}
 		return nil

@@ -16,9 +16,9 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/cleatd/cleat/daemon/internal/divergence"
-	"github.com/cleatd/cleat/internal/testsupport/unraced"
+	"github.com/cleatd/cleat/daemon/repair"
 	"github.com/cleatd/cleat/kv"
+	"github.com/cleatd/cleat/test/support/unraced"
 )
 
 var (
@@ -83,7 +83,7 @@ func TestCorruptionCheck_FinishesUnderCompactions(t *testing.T) {
 	members := startThreeUnchecked(t)
 	leader := members[0]
 	leader.fill(*comparedKeys, *comparedValue)
-	cost := min(int64(*comparedKeys/10), divergence.DefaultSliceCost) // a small store has many slices too
+	cost := min(int64(*comparedKeys/10), repair.DefaultSliceCost) // a small store has many slices too
 	for _, want := range [][]uint64{nil, {members[1].d.process.Dir.MemberID()}} {
 		if want != nil {
 			members[1].diverge(leader, "the last key")
@@ -95,7 +95,7 @@ func TestCorruptionCheck_FinishesUnderCompactions(t *testing.T) {
 		t.Logf("%d keys compared in %v under %d compactions; the leader hashed for %.2f s",
 			*comparedKeys, time.Since(began).Round(time.Millisecond), stop(), leader.metric("cleat_hash_seconds_total")-hashing)
 		divergent, incomplete := c.Divergent, c.Incomplete
-		if alarms := leader.member().machine.Alarms(); incomplete || !slices.Equal(divergent, want) || len(alarms) != len(want) {
+		if alarms := leader.member().storage.machine.Alarms(); incomplete || !slices.Equal(divergent, want) || len(alarms) != len(want) {
 			t.Fatalf("incomplete: %v, divergent: %x, alarms: %v; want %x", incomplete, divergent, alarms, want)
 		}
 	}
@@ -110,7 +110,7 @@ func TestCorruptionCheck_WaitsForARestartingMember(t *testing.T) {
 	c := members[0].newComparison()
 	hashed := make(chan int)
 	go func() {
-		hashed <- len(c.HashSlice(testContext(t), kv.Slice{Cost: divergence.DefaultSliceCost}, testTimeout))
+		hashed <- len(c.HashSlice(testContext(t), kv.Slice{Cost: repair.DefaultSliceCost}, testTimeout))
 	}()
 	startMember(t, options)
 	n := <-hashed
@@ -124,9 +124,9 @@ func TestCorruptionCheck_WaitsForARestartingMember(t *testing.T) {
 func TestCorruptionCheck_IsIncompleteIfItsAlarmIsNotCommitted(t *testing.T) {
 	members := startThreeUnchecked(t)
 	leader := members[0]
-	hashes := map[uint64]divergence.Hash{}
+	hashes := map[uint64]uint32{}
 	for i, m := range members {
-		hashes[m.d.process.Dir.MemberID()] = divergence.Hash{Sum: uint32(i / 2)} // the third differs
+		hashes[m.d.process.Dir.MemberID()] = uint32(i / 2) // the third differs
 	}
 	c := leader.newComparison()
 	for _, m := range members[1:] {
@@ -134,7 +134,7 @@ func TestCorruptionCheck_IsIncompleteIfItsAlarmIsNotCommitted(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	c.Confirm(testContext(t), func() map[uint64]divergence.Hash { return hashes })
+	c.Confirm(testContext(t), func() map[uint64]uint32 { return hashes })
 	c.Finish(testContext(t))
 	if c.Included() {
 		t.Error("the comparison counts as complete")

@@ -16,9 +16,10 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/divergence"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/daemon/repair"
+	"github.com/cleatd/cleat/internal/state"
 	"github.com/cleatd/cleat/kv"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // startThreeComparing starts three members with frequent corruption checks.
@@ -40,7 +41,9 @@ func startThreeComparing(t *testing.T) []*testMember {
 
 func TestCorruptionCheck_RaisesTheAlarm(t *testing.T) {
 	members := startThreeComparing(t)
-	at := slices.IndexFunc(members, func(m *testMember) bool { return m.member().node.Status().Leader != m.d.process.Dir.MemberID() })
+	at := slices.IndexFunc(members, func(m *testMember) bool {
+		return m.member().consensus.node.Status().Leader != m.d.process.Dir.MemberID()
+	})
 	odd := members[at].d
 	members[at].diverge(members[(at+1)%3], "new")
 	var err error
@@ -62,12 +65,12 @@ func TestCorruptionCheck_NamesNobodyForAMajorityWithACorruptMember(t *testing.T)
 	leader := members[0]
 	corrupt, receiver, intact := leader.d.process.Dir.MemberID(), members[1].d.process.Dir.MemberID(), members[2].d.process.Dir.MemberID()
 	for _, received := range []uint32{1, 2} {
-		leader.newComparison().Confirm(testContext(t), func() map[uint64]divergence.Hash {
-			return map[uint64]divergence.Hash{corrupt: {Sum: 2}, receiver: {Sum: received}, intact: {Sum: 1}}
+		leader.newComparison().Confirm(testContext(t), func() map[uint64]uint32 {
+			return map[uint64]uint32{corrupt: 2, receiver: received, intact: 1}
 		})
 	}
 	var named []uint64
-	for _, a := range leader.member().machine.Alarms() {
+	for _, a := range leader.member().storage.machine.Alarms() {
 		named = append(named, a.Member)
 	}
 	slices.Sort(named)
@@ -80,14 +83,14 @@ func TestCorruptionCheck_NamesNobodyForAMajorityWithACorruptMember(t *testing.T)
 func TestCorruptionCheck_NamesNobodyAfterTheCorruptMemberIsReplaced(t *testing.T) {
 	leader := startThreeUnchecked(t)[0]
 	const corrupt, receiver, intact, replacement = 1, 2, 3, 4
-	for _, hashes := range []map[uint64]divergence.Hash{
-		{corrupt: {Sum: 2}, receiver: {Sum: 1}, intact: {Sum: 1}},
-		{replacement: {Sum: 2}, receiver: {Sum: 2}, intact: {Sum: 1}},
-		{replacement: {Sum: 2}, receiver: {Sum: 2}, intact: {Sum: 1}},
+	for _, hashes := range []map[uint64]uint32{
+		{corrupt: 2, receiver: 1, intact: 1},
+		{replacement: 2, receiver: 2, intact: 1},
+		{replacement: 2, receiver: 2, intact: 1},
 	} {
-		leader.newComparison().Confirm(testContext(t), func() map[uint64]divergence.Hash { return hashes })
+		leader.newComparison().Confirm(testContext(t), func() map[uint64]uint32 { return hashes })
 	}
-	if alarms := leader.member().machine.Alarms(); len(alarms) != 2 || alarms[0].Member != 0 || alarms[1].Member != corrupt {
+	if alarms := leader.member().storage.machine.Alarms(); len(alarms) != 2 || alarms[0].Member != 0 || alarms[1].Member != corrupt {
 		t.Errorf("alarms: %v; want one for nobody, and one for member %d", alarms, corrupt)
 	}
 }
@@ -98,8 +101,10 @@ func startThreeUnchecked(t *testing.T) []*testMember {
 	t.Helper()
 	members := startThreeWith(t, func(o *Options) { o.Config.HashInterval = 24 * time.Hour })
 	testprocess.Eventually(t, "a leader with the newest format", func() error {
-		at := slices.IndexFunc(members, func(m *testMember) bool { return m.member().node.Status().Leader == m.d.process.Dir.MemberID() })
-		if at < 0 || members[at].member().machine.Format() < divergence.SliceFormat {
+		at := slices.IndexFunc(members, func(m *testMember) bool {
+			return m.member().consensus.node.Status().Leader == m.d.process.Dir.MemberID()
+		})
+		if at < 0 || members[at].member().storage.machine.Format() < state.Format {
 			return errors.New("there is none")
 		}
 		members[0], members[at] = members[at], members[0]
@@ -108,8 +113,8 @@ func startThreeUnchecked(t *testing.T) []*testMember {
 	return members
 }
 
-func (m *testMember) newComparison() *divergence.Comparison {
-	return m.member().divergence.NewComparison(m.member().view.MemberIDs())
+func (m *testMember) newComparison() *repair.Comparison {
+	return m.member().services.divergence.NewComparison(m.member().view.get().MemberIDs())
 }
 
 // diverge restarts a follower with a value of a new key that no other member has.
@@ -138,16 +143,17 @@ func (m *testMember) diverge(leader *testMember, key string) {
 	if _, err := leader.client.Txn(testContext(m.t)).If(missing).Then(clientv3.OpPut(key, "for all")).Commit(); err != nil {
 		m.t.Fatal(err)
 	}
-	id := startMember(m.t, o).d.process.Dir.MemberID()
+	restarted := startMember(m.t, o).d.process
 	testprocess.Eventually(m.t, "the leader reaches the member", func() error {
-		_, err := leader.member().node.LastIndexOf(testContext(m.t), id)
-		return err
+		peers := leader.member().view.get().Peers
+		return peers.Invoke(testContext(m.t), restarted.Dir.MemberID(), restarted.Listeners.PeerAddress(),
+			admin.Peer_Status_FullMethodName, new(admin.StatusRequest), new(admin.StatusResponse))
 	})
 }
 
 // backdateComparison makes the member's last complete comparison a day old.
 func (m *testMember) backdateComparison() {
-	m.member().divergence.SetCompared(time.Now().Add(-24 * time.Hour))
+	m.member().services.divergence.SetCompared(time.Now().Add(-24 * time.Hour))
 }
 
 func TestCorruptionCheck_CountsOnlyCompleteComparisons(t *testing.T) {
@@ -160,7 +166,7 @@ func TestCorruptionCheck_CountsOnlyCompleteComparisons(t *testing.T) {
 		t.Fatal("three equal members differ")
 	}
 	for i, m := range members {
-		if age := m.member().divergence.Age(); age >= 24*time.Hour {
+		if age := m.member().services.divergence.Age(); age >= 24*time.Hour {
 			t.Errorf("member %d reports the age %v after a complete comparison", i, age)
 		}
 	}
@@ -169,12 +175,10 @@ func TestCorruptionCheck_CountsOnlyCompleteComparisons(t *testing.T) {
 	if err := members[2].shutdown(); err != nil {
 		t.Fatal(err)
 	}
-	histories := leader.newComparison()
-	histories.CompareHistories(testContext(t))
-	if histories.Finish(testContext(t)) || leader.newComparison().Compare(testContext(t)) {
+	if leader.newComparison().Compare(testContext(t)) {
 		t.Error("a comparison without one member found all equal")
 	}
-	if checks, age := leader.metric("cleat_hash_comparisons_total"), leader.member().divergence.Age(); checks != 1 || age < 24*time.Hour {
+	if checks, age := leader.metric("cleat_hash_comparisons_total"), leader.member().services.divergence.Age(); checks != 1 || age < 24*time.Hour {
 		t.Errorf("%v comparisons, the last %v ago; want only the first", checks, age)
 	}
 }
@@ -184,24 +188,8 @@ func TestCorruptionCheck_HasNoAgeUnlessItIsDue(t *testing.T) {
 	disabled := startThreeWith(t, func(o *Options) { o.Config.HashInterval = 0 })[0]
 	for name, m := range map[string]*testMember{"a sole member": sole, "a disabled check": disabled} {
 		m.backdateComparison()
-		if age := m.member().divergence.Age(); age != 0 {
+		if age := m.member().services.divergence.Age(); age != 0 {
 			t.Errorf("%s has the age %v", name, age)
-		}
-	}
-}
-
-// This is the check of a cluster in which older versions may run.
-func TestCorruptionCheck_ComparesWholeHistories(t *testing.T) {
-	members := startThreeUnchecked(t)
-	for _, want := range [][]uint64{nil, {members[1].d.process.Dir.MemberID()}} {
-		if want != nil {
-			members[1].diverge(members[0], "k")
-		}
-		c := members[0].newComparison()
-		c.CompareHistories(testContext(t))
-		divergent, incomplete := c.Divergent, c.Incomplete
-		if alarms := members[0].member().machine.Alarms(); incomplete || !slices.Equal(divergent, want) || len(alarms) != len(want) {
-			t.Errorf("incomplete: %v, divergent: %x, alarms: %v; want %x", incomplete, divergent, alarms, want)
 		}
 	}
 }

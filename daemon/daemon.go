@@ -14,15 +14,13 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/cleatd/cleat/daemon/internal/credential"
-	"github.com/cleatd/cleat/daemon/internal/diagnosis"
-	"github.com/cleatd/cleat/daemon/internal/lifecycle"
-	"github.com/cleatd/cleat/daemon/internal/logqueue"
-	"github.com/cleatd/cleat/daemon/internal/process"
-	"github.com/cleatd/cleat/daemon/internal/repair/standin"
-	"github.com/cleatd/cleat/daemon/internal/waiting"
-	"github.com/cleatd/cleat/daemon/replica"
+	"github.com/cleatd/cleat/daemon/cluster"
+	"github.com/cleatd/cleat/daemon/credential"
+	"github.com/cleatd/cleat/daemon/lifecycle"
+	"github.com/cleatd/cleat/daemon/process"
+	"github.com/cleatd/cleat/daemon/repair"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/daemon/waiting"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
 )
@@ -96,9 +94,9 @@ type Daemon struct {
 // a login or a join changes that, and the process restarts within Run.
 type role interface {
 	statusText() string // the line that systemctl status shows
-	applyProgress() replica.Progress
+	applyProgress() cluster.Progress
 	reload(next settings.Config) process.ReloadResult
-	Advisor() diagnosis.Advisor
+	Advisor() process.Advisor
 	shutdown(context.Context) error // is idempotent, and may follow a failed start
 }
 
@@ -137,7 +135,7 @@ func Open(ctx context.Context, o Options) (*Daemon, error) {
 }
 
 func newDaemon(o Options) *Daemon {
-	logs := logqueue.Wrap(o.Logger.Handler())
+	logs := process.NewLogQueue(o.Logger.Handler())
 	o.Logger = slog.New(logs)
 	return &Daemon{
 		setup:      newSetup(o, logs),
@@ -213,10 +211,10 @@ func (d *Daemon) startRole(ctx context.Context, facts lifecycle.Facts) error {
 		d.role = a
 		return a.start(ctx, run)
 	}
-	m := &member{tasks: tasks, facts: facts}
+	m := newMember(tasks, facts)
 	d.role = m
 	err := m.start(ctx, run)
-	if standin.MayRepair(d.process, err) {
+	if repair.MayRepair(d.process, err) {
 		return d.repairInstead(ctx, err)
 	}
 	return d.restartIfYielded(ctx, err)

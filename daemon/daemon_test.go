@@ -25,13 +25,13 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/auth"
-	"github.com/cleatd/cleat/daemon/internal/credential"
-	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/credential"
+	"github.com/cleatd/cleat/daemon/listen"
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/internal/auth"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // testTimeout bounds every wait. It is generous, because no test asserts a
@@ -239,7 +239,7 @@ func advertisedOptions(t *testing.T, name string) Options {
 	t.Helper()
 	o := testOptions(t, shortDir(t))
 	o.Config.Name, o.Config.Advertise, o.Config.ListenCA = name, "127.0.0.1", "127.0.0.1:0"
-	o.Config.ListenPeer, o.Config.ListenClient = testprocess.FreeAddress(t, 24_000), testprocess.FreeAddress(t, 24_000)
+	o.Config.ListenPeer, o.Config.ListenClient = testprocess.FreeAddress(t), testprocess.FreeAddress(t)
 	o.Config.ElectionTimeout = 750 * time.Millisecond
 	return o
 }
@@ -353,7 +353,7 @@ func (m *testMember) awaitVoter() {
 func (m *testMember) takeLeadership() {
 	m.t.Helper()
 	testprocess.Eventually(m.t, m.d.process.Config().Name+" leads", func() error {
-		return m.member().members.MoveLeader(testContext(m.t), m.d.process.Dir.MemberID())
+		return m.member().services.members.MoveLeader(testContext(m.t), m.d.process.Dir.MemberID())
 	})
 }
 

@@ -18,7 +18,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/datadir"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/pki"
@@ -165,7 +165,7 @@ func TestCorruption_ClusterKeyLocksTheCA(t *testing.T) {
 	if _, err := m.client.Put(testContext(t), "k", "v"); err != nil {
 		t.Error(err)
 	}
-	if err := m.member().pki.Locked(); !errors.Is(err, pki.ErrClusterKey) {
+	if err := m.member().certificates.authority.Locked(); !errors.Is(err, pki.ErrClusterKey) {
 		t.Errorf("locked for %v", err)
 	}
 }

@@ -90,7 +90,7 @@ func TestNewerData_InTheLogOnly(t *testing.T) {
 	o.newestFormat = newerFormat
 	m := startMember(t, o)
 	m.awaitStatus(func(*admin.StatusResponse) error {
-		if format := m.member().machine.Format(); format != newerFormat {
+		if format := m.member().storage.machine.Format(); format != newerFormat {
 			return fmt.Errorf("format %d", format)
 		}
 		return nil

@@ -15,8 +15,8 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
-	"github.com/cleatd/cleat/internal/testsupport/unraced"
+	"github.com/cleatd/cleat/test/support/testprocess"
+	"github.com/cleatd/cleat/test/support/unraced"
 )
 
 // writeClusterToken writes a new cluster token to a file.
@@ -37,7 +37,7 @@ func equalOptions(t *testing.T, names ...string) []Options {
 	token := writeClusterToken(t)
 	var addresses []string
 	for range names {
-		addresses = append(addresses, testprocess.FreeAddress(t, 24_000))
+		addresses = append(addresses, testprocess.FreeAddress(t))
 	}
 	var options []Options
 	for i, name := range names {
@@ -186,7 +186,7 @@ func TestDiscovery_ReplacesADisplacedMember(t *testing.T) {
 	options[1].Config.ListenPeer, options[2].Config.ListenPeer = options[2].Config.ListenPeer, options[1].Config.ListenPeer
 	startMember(t, options[1])
 	testprocess.Eventually(t, "the member is displaced", func() error {
-		m, _ := members[0].member().machine.Member(lost)
+		m, _ := members[0].member().storage.machine.Member(lost)
 		return want(len(m.PeerURLs), 0)
 	})
 	startMember(t, options[2]).has("k")
@@ -218,6 +218,6 @@ func TestDiscovery_FounderThatHasNobodyToAskNeedsInit(t *testing.T) {
 func TestDiscovery_FounderWaitsForAMemberThatCannotAdmitIt(t *testing.T) {
 	options := equalOptions(t, "one", "two")
 	options[1].Config.Join = nil
-	must(t, startMember(t, options[1]).member().pki.Lock(testContext(t), false))
+	must(t, startMember(t, options[1]).member().certificates.authority.Lock(testContext(t), false))
 	startUntilWaiting(t, options[0], options[1].Config.ListenPeer, "locked")
 }

@@ -15,9 +15,9 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
-	"github.com/cleatd/cleat/internal/testsupport/unraced"
 	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/test/support/testprocess"
+	"github.com/cleatd/cleat/test/support/unraced"
 )
 
 const (
@@ -52,6 +52,7 @@ func startOnFakeDisks(t *testing.T, log string, sizes ...int64) ([]*testMember, 
 		disk := new(fakeDisk)
 		disk.size.Store(sizes[len(disks)])
 		disks = append(disks, disk)
+		o.keepLeader()
 		o.Config.ReserveBytes, o.Config.RaftLog, o.faults.diskSpace = fakeReserve, log, disk.space
 		o.faults.raft = func(c *raft.Config) { c.SnapshotBytes, c.SegmentBytes = 2<<20, 1<<20 }
 	})
@@ -85,7 +86,7 @@ func TestClusterDisks_ShortMajorityStopsGrowthEverywhere(t *testing.T) {
 			disks[1].size.Store(fakeReserve)
 			disks[2].size.Store(fakeReserve)
 			testprocess.Eventually(t, "both members have an alarm", func() error {
-				if r, err := m.client.AlarmList(testContext(t)); err != nil || len(r.Alarms) != 2 || len(m.member().guard.Alarms()) != 2 {
+				if r, err := m.client.AlarmList(testContext(t)); err != nil || len(r.Alarms) != 2 || len(m.member().services.guard.Alarms()) != 2 {
 					return fmt.Errorf("alarms: %v, %v", r, err)
 				}
 				return nil
@@ -152,7 +153,7 @@ func TestClusterDisks_DeletingATenthFreesSpace(t *testing.T) {
 	m.await("the disk is short", rpctypes.ErrNoSpace)
 	m.deleteAndCompact(n / 10)
 	testprocess.Eventually(t, "the store shrinks", func() error {
-		if size, _ := m.member().store.Size(); size > n*fakeValue*95/100 {
+		if size, _ := m.member().storage.store.Size(); size > n*fakeValue*95/100 {
 			return fmt.Errorf("it has %d bytes", size)
 		}
 		return nil
@@ -170,7 +171,7 @@ func TestClusterDisks_FullMinorityFallsBehindAndReturns(t *testing.T) {
 		testprocess.Eventually(t, "put", put)
 	}
 	testprocess.Eventually(t, "another member leads", func() error {
-		if s := small.member().node.Status(); small.d.process.Reserve.Enough() {
+		if s := small.member().consensus.node.Status(); small.d.process.Reserve.Enough() {
 			n++
 			return errors.Join(put(), errors.New("the trimmed log has freed space"))
 		} else if s.Leader == s.Member {
@@ -181,7 +182,7 @@ func TestClusterDisks_FullMinorityFallsBehindAndReturns(t *testing.T) {
 	for ; n < fakeDiskBytes/fakeValue*5/4; n++ {
 		testprocess.Eventually(t, "put", put)
 	}
-	if _, inUse := small.member().store.Size(); inUse >= fakeDiskBytes {
+	if _, inUse := small.member().storage.store.Size(); inUse >= fakeDiskBytes {
 		t.Fatalf("the member stores %d bytes on a disk of %d", inUse, fakeDiskBytes)
 	}
 	other.deleteAndCompact(n)
@@ -195,7 +196,7 @@ func TestClusterDisks_StalledMemberDoesNotCount(t *testing.T) {
 	stalled.d.process.Reserve.Set(0)
 	disks[2].size.Store(0)
 	testprocess.Eventually(t, "the member stalls", func() error {
-		if s := stalled.member().guard.Status(); !s.GetStalled() || !s.GetOk() {
+		if s := stalled.member().services.guard.Status(); !s.GetStalled() || !s.GetOk() {
 			return errors.Join(m.put("large", 2*fakeValue), fmt.Errorf("its status is %v", s))
 		}
 		return nil

@@ -39,14 +39,14 @@ func TestGuard_RefusesGrowthWhileAPebbleCompactionDoesNotFit(t *testing.T) {
 	o.faults.diskSpace = func(string) (int64, int64, error) { return 1 << 40, 1 << 40, nil }
 	o.faults.kv = func(o *kv.Options) { o.MemtableBytes = 256 << 10 }
 	m := startMember(t, o)
-	for n, ctx := 0, testContext(t); !m.member().store.LacksSpace(); n++ {
+	for n, ctx := 0, testContext(t); !m.member().storage.store.LacksSpace(); n++ {
 		_, err := m.client.Put(ctx, fmt.Sprint(n%10), randomValue(fmt.Sprint(n), 64<<10))
 		if err != nil && !errors.Is(err, rpctypes.ErrNoSpace) {
 			t.Fatal(err)
 		}
 	}
 	m.await("writes are refused", rpctypes.ErrNoSpace)
-	if guard := m.member().guard; guard.Status().Ok || len(guard.Alarms()) != 1 {
+	if guard := m.member().services.guard; guard.Status().Ok || len(guard.Alarms()) != 1 {
 		t.Errorf("the status is %v, with the alarms %v", guard.Status(), guard.Alarms())
 	}
 	if listed, err := m.client.AlarmList(testContext(t)); err != nil || len(listed.Alarms) != 1 {

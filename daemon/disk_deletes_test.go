@@ -15,10 +15,10 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/cleatd/cleat/daemon/internal/datadir"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
-	"github.com/cleatd/cleat/internal/testsupport/unraced"
+	"github.com/cleatd/cleat/daemon/datadir"
 	"github.com/cleatd/cleat/lease"
+	"github.com/cleatd/cleat/test/support/testprocess"
+	"github.com/cleatd/cleat/test/support/unraced"
 )
 
 // The keys of putSmallKeys are in smallKeyParts parts.
@@ -49,7 +49,7 @@ func TestDeleteQuota_RefusesWhatTheDisksCannotHold(t *testing.T) {
 		t.Fatal(err)
 	}
 	m.putSmallKeys(granted.ID)
-	if limit, _ := m.member().guard.Deletes().Limit(); limit != 0 {
+	if limit, _ := m.member().services.guard.Deletes().Limit(); limit != 0 {
 		t.Errorf("deletes are measured on empty disks, up to %d bytes", limit)
 	}
 	for _, i := range []int{1, 2} { // the member that takes the deletes has space
@@ -60,7 +60,7 @@ func TestDeleteQuota_RefusesWhatTheDisksCannotHold(t *testing.T) {
 		disks[i].size.Add(fakeReserve*7/8 - free)
 	}
 	testprocess.Eventually(t, "deletes are limited", func() error {
-		if limit, short := m.member().guard.Deletes().Limit(); limit == 0 || !short {
+		if limit, short := m.member().services.guard.Deletes().Limit(); limit == 0 || !short {
 			return fmt.Errorf("limit %d, short %v", limit, short)
 		}
 		return nil
@@ -79,8 +79,8 @@ func TestDeleteQuota_RefusesWhatTheDisksCannotHold(t *testing.T) {
 	if _, err := m.client.Revoke(ctx, granted.ID); !errors.Is(err, rpctypes.ErrNoSpace) {
 		t.Fatalf("revoke: %v, want %v", err, rpctypes.ErrNoSpace)
 	}
-	l, _ := m.member().machine.Leases().Lookup(int64(granted.ID))
-	if err := m.member().keeper.proposeExpiry(ctx, m.member().node.Status().Term, []lease.Ref{l.Ref()}); err == nil {
+	l, _ := m.member().storage.machine.Leases().Lookup(int64(granted.ID))
+	if err := m.member().services.keeper.proposeExpiry(ctx, m.member().consensus.node.Status().Term, []lease.Ref{l.Ref()}); err == nil {
 		t.Fatal("the expiry was not postponed")
 	}
 
@@ -115,7 +115,7 @@ func TestDeleteQuota_TinyShareReleasesBallast(t *testing.T) {
 	m.putSmallKeys(clientv3.NoLease)
 	free.Store(fakeReserve*3/4 + 64<<10)
 	testprocess.Eventually(t, "deletes are limited", func() error {
-		if limit, short := m.member().guard.Deletes().Limit(); !short {
+		if limit, short := m.member().services.guard.Deletes().Limit(); !short {
 			return fmt.Errorf("limit %d", limit)
 		}
 		return nil
@@ -137,7 +137,7 @@ func (m *testMember) deleteInParts() (compactions int) {
 				return refusal
 			}
 			compactions++
-			_, err := m.client.Compact(ctx, m.member().store.Revision(), clientv3.WithCompactPhysical())
+			_, err := m.client.Compact(ctx, m.member().storage.store.Revision(), clientv3.WithCompactPhysical())
 			return errors.Join(refusal, err)
 		})
 	}

@@ -17,9 +17,9 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/cleatd/cleat/internal/diskspace"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
-	"github.com/cleatd/cleat/internal/testsupport/unraced"
+	"github.com/cleatd/cleat/internal/filesystem"
+	"github.com/cleatd/cleat/test/support/testprocess"
+	"github.com/cleatd/cleat/test/support/unraced"
 )
 
 func TestBallast_MemberStartsAndDeletesOnAFullDisk(t *testing.T) {
@@ -34,7 +34,7 @@ func TestBallast_MemberStartsAndDeletesOnAFullDisk(t *testing.T) {
 			if err := m.shutdown(); err != nil {
 				t.Fatal(err)
 			}
-			free, _, err := diskspace.Measure(mount)
+			free, _, err := filesystem.Space(mount)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -43,7 +43,7 @@ func TestBallast_MemberStartsAndDeletesOnAFullDisk(t *testing.T) {
 			m = startMember(t, o)
 			m.deleteAndCompact(n + 1)
 			testprocess.Eventually(t, "the store frees its files", func() error {
-				if size, _ := m.member().store.Size(); size > 4<<20 {
+				if size, _ := m.member().storage.store.Size(); size > 4<<20 {
 					return fmt.Errorf("it has %d bytes", size)
 				}
 				return nil

@@ -14,7 +14,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/cleatd/cleat/internal/diskspace"
+	"github.com/cleatd/cleat/internal/filesystem"
 )
 
 // checkBelowReserve checks which requests a member refuses below the reserve. It
@@ -161,7 +161,7 @@ func occupy(t *testing.T, path string, size int64) {
 
 func usedDisk(t *testing.T, o Options) int64 {
 	t.Helper()
-	free, total, err := diskspace.Measure(o.Config.DataDir)
+	free, total, err := filesystem.Space(o.Config.DataDir)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -10,21 +10,28 @@
 // reason for its place. A stop takes them in reverse order. Package lifecycle has the states
 // in which a member or an agent can be.
 //
-// This package connects parts and orders their steps. The parts are below daemon/internal, and
+// A member assembles these types, each of which gets its dependencies from it:
+//
+//	storage         the store and the state machine
+//	certificates    the CA, and the certificates of the client port
+//	consensus       the raft node and its transport
+//	services        membership, leases, disk space, backups and the corruption checks
+//	administration  the admin API and the status
+//	peerServer      the calls of other members
+//	frontend        the servers for clients
+//	reloader        changed settings
+//
+// This package connects parts and orders their steps. The parts are the packages below it, and
 // DESIGN.md lists them. These decide what becomes of a data directory:
 //
-//	handover        a join or a login replaces its member or agent; also [Join]
-//	recovery        a survivor becomes a new cluster; also [Recover]
-//	restore         a backup becomes a new cluster; [Restore]
-//	repair/standin  a corrupt member that cannot run has itself replaced
-//	waiting         a machine without a cluster founds one on request, or joins one
+//	process  hands it to a new member or agent after a join or a login; also [Join]
+//	restore  a backup or a survivor becomes a new cluster; also [Restore] and [Recover]
+//	repair   a corrupt member has itself replaced
+//	waiting  a machine without a cluster founds one on request, or joins one
 //
 // None of them calls this package. They ask the process for a restart or a stop, and [Daemon.Run]
 // carries it out.
 //
 // Rules about keys, leases or certificates belong to kv, lease and pki. Package
 // daemon/settings reads the settings, and daemon/command is the command line of cleatd.
-//
-// This is an implementation package. The supported Go API is client, cleattest
-// and the protocols.
 package daemon

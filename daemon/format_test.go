@@ -8,9 +8,14 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/state"
+	"github.com/cleatd/cleat/daemon/cluster"
+	"github.com/cleatd/cleat/daemon/restore"
+	"github.com/cleatd/cleat/internal/state"
 )
 
 // awaitFormat waits for the current and the next data format, and the names of the older members.
@@ -70,5 +75,41 @@ func TestFormat_LastMemberToUpgradeWarns(t *testing.T) {
 	must(t, m.shutdown()) // it flushes the log
 	if !strings.Contains(log.String(), message) {
 		t.Errorf("no warning in\n%s", &log)
+	}
+}
+
+func TestFormat_NewClusterHasTheNewestWhenItOpens(t *testing.T) {
+	founded, _ := startFilled(t, testOptions(t, shortDir(t)))
+	restored := testOptions(t, shortDir(t))
+	must(t, second(Restore(restored, restore.Options{File: founded.backup()})))
+
+	recovered := testOptions(t, shortDir(t))
+	recovered.newestFormat = state.MinFormat
+	must(t, startMember(t, recovered).shutdown())
+	recovered.newestFormat = 0
+	must(t, second(Recover(recovered, restore.RecoverOptions{})))
+
+	for name, o := range map[string]Options{
+		"founded": testOptions(t, shortDir(t)), "restored": restored, "recovered": recovered,
+	} {
+		if format := startMember(t, o).member().storage.machine.Format(); format != state.Format {
+			t.Errorf("the %s cluster has format %d", name, format)
+		}
+	}
+}
+
+func TestFormat_LeasesDoNotRunBeforeTheMigration(t *testing.T) {
+	o := advertisedOptions(t, "one")
+	o.newestFormat = state.MinFormat - 1
+	m := startMember(t, o)
+	grant := state.LeaseGrantCommand(cluster.Root, &pb.LeaseGrantRequest{ID: 1, TTL: 600})
+	must(t, second(cluster.Committed(m.member().consensus.node.Propose(testContext(t), grant))))
+	if left, known := m.member().services.keeper.estimateRemaining(1); !known || left != 600*time.Second {
+		t.Errorf("the lease has %v left, want its whole TTL", left)
+	}
+
+	m = m.restartWithFormat(state.Format)
+	if _, err := m.client.KeepAliveOnce(testContext(t), 1); err != nil {
+		t.Errorf("a renewal after the migration: %v", err)
 	}
 }

@@ -13,8 +13,9 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/incarnation"
+	"github.com/cleatd/cleat/daemon/fence"
 	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // copyData copies the data directory of a stopped member.
@@ -28,10 +29,10 @@ func copyData(t *testing.T, from, to string) {
 // awaitKnown waits until others know how much this incarnation has applied by now.
 func (m *testMember) awaitKnown(to ...*testMember) {
 	m.t.Helper()
-	own := m.member().incarnations.Describe(m.member().node.Status())
+	own := m.member().consensus.incarnations.Describe(m.member().consensus.node.Status())
 	m.awaitStatus(func(*admin.StatusResponse) error {
 		for _, other := range to {
-			known := other.member().incarnations.Of(m.d.process.Dir.MemberID())
+			known := other.member().consensus.incarnations.Of(m.d.process.Dir.MemberID())
 			if !slices.ContainsFunc(known, func(k *admin.Incarnation) bool { return k.Id == own.Id && k.Applied >= own.Applied }) {
 				return fmt.Errorf("%s knows %v", other.d.process.Config().Name, known)
 			}
@@ -82,7 +83,7 @@ func TestIdentify_CopiedMemberEnds(t *testing.T) {
 	original.awaitKnown(others...)
 	expectRefusal(t, twin, "already runs, at "+original.d.process.Listeners.PeerAddress())
 	for _, m := range others {
-		m.awaitRefused(id, incarnation.Duplicate)
+		m.awaitRefused(id, fence.Duplicate)
 		if n := m.metric("cleat_refused_starts"); n != 1 {
 			t.Errorf("%v starts were refused", n)
 		}
@@ -127,10 +128,40 @@ func TestIdentify_RestoredMemberEnds(t *testing.T) {
 		old.Config.DataDir = saved + "/" + name
 		expectRefusal(t, old, "lacks entries that member "+hexid.Padded(id)+" has confirmed")
 	}
-	two.awaitRefused(id, incarnation.Outdated)
-	three.awaitRefused(id, incarnation.Outdated)
+	two.awaitRefused(id, fence.Outdated)
+	three.awaitRefused(id, fence.Outdated)
 	one = startMember(t, again)
 	if got, err := one.client.Get(testContext(t), "k"); err != nil || len(got.Kvs) != 1 {
 		t.Errorf("with its newest data: %v, %v", got, err)
 	}
+}
+
+// Member three is down while four replaces two. It then reaches no majority of its own configuration,
+// but four needs its vote.
+func TestIdentify_MemberThatMissedAReplacementVotes(t *testing.T) {
+	members := startThree(t)
+	one, two, three := members[0], members[1], members[2]
+	again := three.restartOptions()
+	if err := three.shutdown(); err != nil {
+		t.Fatal(err)
+	}
+	four := startMember(t, advertisedOptions(t, "four"))
+	four.join(one.invite(new(admin.InviteRequest)))
+	four.awaitVoter()
+	replaced := two.d.process.Dir.MemberID()
+	testprocess.Eventually(t, "the removal", func() error {
+		return second(one.client.MemberRemove(testContext(t), replaced))
+	})
+	four.mustPut("k", "before")
+	if err := one.shutdown(); err != nil {
+		t.Fatal(err)
+	}
+	_ = two.shutdown() // it has exited because of its removal, or is about to
+	// While it leads, four would bring three up to date without an election.
+	testprocess.Eventually(t, "the loss of the leader", func() error {
+		return want(four.member().consensus.node.Status().Leader, 0)
+	})
+
+	startMember(t, again)
+	testprocess.Eventually(t, "a write", func() error { return second(four.client.Put(testContext(t), "k", "after")) })
 }

@@ -16,12 +16,12 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/datadir"
-	"github.com/cleatd/cleat/daemon/internal/membership"
-	"github.com/cleatd/cleat/daemon/internal/repair"
+	"github.com/cleatd/cleat/daemon/datadir"
+	"github.com/cleatd/cleat/daemon/membership"
+	"github.com/cleatd/cleat/daemon/repair"
 	"github.com/cleatd/cleat/internal/hexid"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/pki"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // wantKept lets both tasks that delete kept data make one whole attempt, and expects that it stays.
@@ -30,21 +30,21 @@ func (m *testMember) wantKept() {
 	running := m.member()
 
 	ctx, stopRepairs := context.WithCancel(testContext(m.t))
-	repairs := running.repairs.Config
+	repairs := running.repairs.get().Config
 	repairs.Registerer = prometheus.NewRegistry()
 	repairs.LacksSpace = func() bool { // the last question of an attempt that decides nothing
 		stopRepairs()
 		return false
 	}
-	must(m.t, repair.New(running.view, repairs).DeleteKept(ctx))
+	must(m.t, repair.New(running.view.get(), repairs).DeleteKept(ctx))
 
 	ctx, stopMembers := context.WithCancel(testContext(m.t))
-	members := running.members.Config
+	members := running.services.members.Config
 	members.CopiesAreIntact = func(ctx context.Context) bool {
 		defer stopMembers()
-		return running.members.CopiesAreIntact(ctx)
+		return running.services.members.CopiesAreIntact(ctx)
 	}
-	must(m.t, membership.New(running.view, members).DeleteReplaced(ctx))
+	must(m.t, membership.New(running.view.get(), members).DeleteReplaced(ctx))
 
 	if len(m.d.process.Dir.KeptNames()) == 0 {
 		m.t.Fatal("the kept data is deleted")
@@ -115,15 +115,15 @@ func requestRepair(members []*testMember, tokenID string, verdict repair.Verdict
 	request, err := json.Marshal(repair.Request{
 		Member:   m.Dir.MemberID(),
 		Token:    tokenID,
-		Nonce:    m.incarnations.ID(),
+		Nonce:    m.consensus.incarnations.ID(),
 		Limit:    2,
 		Time:     time.Now(),
-		Position: m.node.LastApplied(),
+		Position: m.consensus.node.LastApplied(),
 	})
 	must(t, err)
 	testprocess.Eventually(t, "the verdict", func() error {
 		leader, _ := awaitLeaderOf(members[:2])
-		raw, err := leader.member().repairs.Handle(testContext(t), request)
+		raw, err := leader.member().repairs.get().Handle(testContext(t), request)
 		return errors.Join(err, json.Unmarshal(raw, &response), want(response.Verdict, verdict))
 	})
 	return response
@@ -133,7 +133,7 @@ func requestRepair(members []*testMember, tokenID string, verdict repair.Verdict
 // leader does so with the invitation, and any leader before a removal that raft then refuses.
 func (m *testMember) recordProof(member uint64) {
 	m.t.Helper()
-	records := ledger{m.member()}
+	records := m.member().certificates.ledger
 	op := pki.Op{Bucket: "members/repairs", Key: []byte(hexid.Padded(member))}
 	testprocess.Eventually(m.t, "the proof", func() error {
 		stored, err := records.Get(testContext(m.t), op.Bucket, op.Key)

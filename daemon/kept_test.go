@@ -18,11 +18,12 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/datadir"
-	"github.com/cleatd/cleat/daemon/internal/diagnosis"
+	"github.com/cleatd/cleat/daemon/datadir"
+	"github.com/cleatd/cleat/daemon/process"
+	"github.com/cleatd/cleat/daemon/restore"
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // has checks that a linearizable read finds a key.
@@ -38,7 +39,7 @@ func recoverAt(t *testing.T, path string) *testMember {
 	t.Helper()
 	o := advertisedOptions(t, "recovered")
 	o.Config.DataDir = path
-	_, err := Recover(o, RecoverOptions{})
+	_, err := Recover(o, restore.RecoverOptions{})
 	must(t, err)
 	return startMember(t, o)
 }
@@ -143,7 +144,7 @@ func TestKept_RejoinKeepsAnotherHistory(t *testing.T) {
 	again := startMember(t, options[2])
 	again.has("other")
 	kept := again.awaitKept(1)[0]
-	must(t, again.member().members.DeleteReplaced(testContext(t)))
+	must(t, again.member().services.members.DeleteReplaced(testContext(t)))
 	recoverAt(t, kept.Path).has("precious")
 }
 
@@ -160,7 +161,7 @@ func TestKept_DataWithAnUnfinishedRecoveryStays(t *testing.T) {
 	kept, err := datadir.Open(path, o.Config.RaftLog)
 	must(t, err)
 	must(t, kept.SuspendRemoval(), kept.Close()) // the first step of a recovery
-	must(t, startMember(t, o).member().members.DeleteReplaced(testContext(t)))
+	must(t, startMember(t, o).member().services.members.DeleteReplaced(testContext(t)))
 	if !exists(path) {
 		t.Error("the directory is deleted")
 	}
@@ -185,8 +186,8 @@ func TestRemove_MembersLeaveTogether(t *testing.T) {
 		ctx := testContext(t)
 		leaving.Go(func() error {
 			for {
-				err := m.member().members.Remove(ctx, m.d.process.Dir.MemberID())
-				if ctx.Err() != nil || !diagnosis.IsAny(err, raft.ErrNoLeader, raft.ErrUnknown, rpctypes.ErrGRPCUnhealthy) { // all Unavailable
+				err := m.member().services.members.Remove(ctx, m.d.process.Dir.MemberID())
+				if ctx.Err() != nil || !process.IsAny(err, raft.ErrNoLeader, raft.ErrUnknown, rpctypes.ErrGRPCUnhealthy) { // all Unavailable
 					return err
 				}
 			}
@@ -219,7 +220,7 @@ func TestRejoin_KeepsTheLastCopyForARecovery(t *testing.T) {
 	removed := startWaiting(t, options[1], "cannot join the cluster")
 	startUntilWaiting(t, options[0], "has the data of a cluster that removed it")
 	must(t, removed.shutdown())
-	_, err := Recover(options[1], RecoverOptions{})
+	_, err := Recover(options[1], restore.RecoverOptions{})
 	must(t, err)
 	startMember(t, options[1]).has("k")
 	startMember(t, options[0]).has("k")
@@ -243,7 +244,7 @@ func TestOpen_RefusesAMemberWithoutItsLog(t *testing.T) {
 		if _, err := Open(t.Context(), o); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "is missing") {
 			t.Errorf("member %d starts with %v", i, err)
 		}
-		if _, err := Recover(o, RecoverOptions{}); !errors.Is(err, ErrConfig) {
+		if _, err := Recover(o, restore.RecoverOptions{}); !errors.Is(err, ErrConfig) {
 			t.Errorf("member %d is recovered with %v", i, err)
 		}
 	}

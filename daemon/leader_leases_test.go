@@ -204,26 +204,26 @@ func TestLeaseExpiry_NotByAFormerLeader(t *testing.T) {
 	}
 	leases := func() []lease.Ref {
 		t.Helper()
-		if err := next.member().node.AwaitReadIndex(testContext(t)); err != nil {
+		if err := next.member().consensus.node.AwaitReadIndex(testContext(t)); err != nil {
 			t.Fatal(err)
 		}
-		l, known := next.member().machine.Leases().Lookup(int64(granted.ID))
+		l, known := next.member().storage.machine.Leases().Lookup(int64(granted.ID))
 		if !known {
 			return nil
 		}
 		return []lease.Ref{l.Ref()}
 	}
-	refs, term := leases(), old.member().node.Status().Term
+	refs, term := leases(), old.member().consensus.node.Status().Term
 	if _, err := old.client.MoveLeader(testContext(t), next.d.process.Dir.MemberID()); err != nil {
 		t.Fatal(err)
 	}
-	if err := old.member().keeper.proposeExpiry(testContext(t), term, refs); err != nil {
+	if err := old.member().services.keeper.proposeExpiry(testContext(t), term, refs); err != nil {
 		t.Fatal(err)
 	}
 	if len(leases()) != 1 {
 		t.Fatal("a lease of 600 seconds ended by the clock of a deposed leader")
 	}
-	if err := old.member().keeper.proposeExpiry(testContext(t), next.member().node.Status().Term, refs); err != nil {
+	if err := old.member().services.keeper.proposeExpiry(testContext(t), next.member().consensus.node.Status().Term, refs); err != nil {
 		t.Fatal(err)
 	}
 	if len(leases()) != 0 {

@@ -15,11 +15,11 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/listen"
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/internal/state"
 	"github.com/cleatd/cleat/pki"
-	"github.com/cleatd/cleat/state"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 func TestRetention_CountsAcrossARestartAndAReload(t *testing.T) {
@@ -27,10 +27,10 @@ func TestRetention_CountsAcrossARestartAndAReload(t *testing.T) {
 	m := startMember(t, o)
 	put := func() int64 {
 		r, err := m.client.Put(testContext(t), "k", "v")
-		must(t, err, m.member().clock.collect(testContext(t), time.Now()))
+		must(t, err, m.member().services.clock.collect(testContext(t), time.Now()))
 		return r.Header.Revision
 	}
-	old, l := put(), ledger{m.member()}
+	old, l := put(), m.member().certificates.ledger
 	var record map[string]any
 	raw, err := l.Get(testContext(t), "clock", []byte("uptime"))
 	must(t, err, json.Unmarshal(raw, &record))
@@ -43,7 +43,7 @@ func TestRetention_CountsAcrossARestartAndAReload(t *testing.T) {
 
 	r := beginReloading(t, o)
 	r.reloadWith(func(c *settings.Config) { c.CompactionRetention = "12h" })
-	testprocess.Eventually(t, "a compaction", func() error { return want(r.member().store.Compacted(), old) })
+	testprocess.Eventually(t, "a compaction", func() error { return want(r.member().storage.store.Compacted(), old) })
 }
 
 // restartWithFormat restarts the member as a version that supports a data
@@ -73,14 +73,14 @@ func TestFormat_RaisedOnceAllMembersSupportIt(t *testing.T) {
 			if got, err := m.client.Get(testContext(t), fmt.Sprint(i, j)); err != nil || len(got.Kvs) != 1 {
 				t.Fatalf("get at %d after %d members were upgraded: %v, %v", j, i+1, got, err)
 			}
-			if format := m.member().machine.Format(); format > state.Format && i < 2 {
+			if format := m.member().storage.machine.Format(); format > state.Format && i < 2 {
 				t.Fatalf("member %d is at format %d after %d members were upgraded", j, format, i+1)
 			}
 		}
 	}
 	for _, m := range members {
 		m.awaitStatus(func(*admin.StatusResponse) error {
-			if format := m.member().machine.Format(); format != newerFormat {
+			if format := m.member().storage.machine.Format(); format != newerFormat {
 				return fmt.Errorf("format %d", format)
 			}
 			return nil
@@ -124,7 +124,7 @@ func TestFormat_RaiseIsLoggedByAMemberThatHasJustJoined(t *testing.T) {
 	two.remove(one)
 	testprocess.Eventually(t, "the upgrade is logged", func() error {
 		if !strings.Contains(log.String(), message) {
-			return fmt.Errorf("the format is %d", two.member().machine.Format())
+			return fmt.Errorf("the format is %d", two.member().storage.machine.Format())
 		}
 		return nil
 	})

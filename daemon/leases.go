@@ -11,11 +11,11 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/cleatd/cleat/daemon/internal/cluster"
-	"github.com/cleatd/cleat/daemon/internal/disk"
+	"github.com/cleatd/cleat/daemon/cluster"
+	"github.com/cleatd/cleat/daemon/disk"
+	"github.com/cleatd/cleat/internal/state"
 	"github.com/cleatd/cleat/lease"
 	"github.com/cleatd/cleat/raft"
-	"github.com/cleatd/cleat/state"
 )
 
 // leaseKeeper connects a lease.Keeper with the cluster. While the cluster follows another
@@ -37,8 +37,11 @@ func newLeaseKeeper(v cluster.View, guard *disk.Guard, checkpointInterval time.D
 	return k
 }
 
-// ownsLeases reports whether this cluster measures the time of its leases.
-func (k *leaseKeeper) ownsLeases() bool { return k.Machine.Source() == 0 && !k.Machine.Fence().Closed }
+// ownsLeases reports whether this cluster measures the time of its leases. One with an old data
+// format does not: it refuses writes, so a client could not replace the keys of an expired lease.
+func (k *leaseKeeper) ownsLeases() bool {
+	return k.Machine.Migrated() && k.Machine.Source() == 0 && !k.Machine.Fence().Closed
+}
 
 // confirmLeadership is the last step of a renewal. It refuses those that come between the closing of
 // the cluster and the keeper's stop, also for a member that has not applied the closing yet.
@@ -73,7 +76,7 @@ func (k *leaseKeeper) keepLeases(ctx context.Context, term uint64) error {
 
 func (k *leaseKeeper) proposeExpiry(ctx context.Context, term uint64, refs []lease.Ref) error {
 	if cluster.IsCorrupt(k.Machine) {
-		return state.ErrCorrupt // older formats would apply it
+		return state.ErrCorrupt // the state would refuse it
 	}
 	if k.Machine.Fence().Raised() {
 		return state.ErrFenced // the state would refuse it

@@ -10,10 +10,10 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/cleatd/cleat/daemon/internal/cluster"
+	"github.com/cleatd/cleat/daemon/cluster"
+	"github.com/cleatd/cleat/internal/state"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/lease"
-	"github.com/cleatd/cleat/state"
 )
 
 // stallingContext blocks a goroutine that cancels a child context until resume is closed.
@@ -49,14 +49,15 @@ func TestKeepLeases_WaitsForItsGoroutine(t *testing.T) {
 			Machine: state.New(state.Config{Store: store, Leases: table, Logger: slog.New(slog.DiscardHandler)}),
 			Keeper:  lease.NewKeeper(table, lease.KeeperOptions{Registerer: registry}),
 		}
+		m.Machine.Apply([]state.Entry{{Index: 1, Term: 1, Commands: [][]byte{
+			state.MemberSetCommand(cluster.Root, state.Member{ID: 1, Name: "one", Format: state.Format}),
+			state.FormatCommand(state.Format),
+		}}})
 		ctx, cancel := context.WithCancel(t.Context())
 		resume, returned := make(chan struct{}), make(chan error, 1)
 		go func() { returned <- m.keepLeases(stallingContext{ctx, resume}, 1) }()
 		synctest.Wait()
-		m.Machine.Apply([]state.Entry{{Index: 1, Term: 1, Commands: [][]byte{
-			state.MemberSetCommand(cluster.Root, state.Member{ID: 1, Name: "one", Format: state.Format}),
-			state.FormatCommand(state.Format), state.FollowCommand(42),
-		}}})
+		m.Machine.Apply([]state.Entry{{Index: 2, Term: 1, Commands: [][]byte{state.FollowCommand(42)}}})
 		synctest.Wait() // the goroutine stops the keeper, and stalls
 		cancel()
 		synctest.Wait()

@@ -6,31 +6,33 @@ import (
 	"context"
 	"time"
 
-	"github.com/cleatd/cleat/daemon/internal/cluster"
+	"github.com/cleatd/cleat/daemon/cluster"
+	"github.com/cleatd/cleat/internal/state"
 	"github.com/cleatd/cleat/pki"
-	"github.com/cleatd/cleat/state"
 )
 
-// ledger gives the CA access to the replicated ledger, with linearizable reads. It
-// refers to the member because the certificates open before the raft log.
+// ledger gives the CA access to the replicated ledger, with linearizable reads.
 //
 // An item counts as expired only by the confirmed time: the CA overwrites what it does
 // not see, and draws conclusions from it that cannot be undone.
-type ledger struct{ *member }
+type ledger struct {
+	machine *state.Machine
+	view    *late[cluster.View] // the certificates open before the raft log
+}
 
 var _ pki.Ledger = ledger{}
 
 func (l ledger) now() time.Time { return l.machine.ConfirmedTime(time.Now()) }
 
 func (l ledger) Get(ctx context.Context, bucket string, key []byte) ([]byte, error) {
-	if err := l.node.AwaitReadIndex(ctx); err != nil {
+	if err := l.view.get().Node.AwaitReadIndex(ctx); err != nil {
 		return nil, err
 	}
 	return l.machine.LedgerGet(l.now(), bucket, key)
 }
 
 func (l ledger) List(ctx context.Context, bucket string, prefix []byte) ([]pki.Item, error) {
-	if err := l.node.AwaitReadIndex(ctx); err != nil {
+	if err := l.view.get().Node.AwaitReadIndex(ctx); err != nil {
 		return nil, err
 	}
 	return toPKIItems(l.machine.LedgerList(l.now(), bucket, prefix))
@@ -67,7 +69,7 @@ func (l ledger) Commit(ctx context.Context, ops []pki.Op) (bool, error) {
 			If: ledgerConditions[op.If], Old: op.Old, Check: op.Check,
 		}
 	}
-	return cluster.Committed(l.node.Propose(ctx, state.LedgerCommand(l.now(), plain)))
+	return cluster.Committed(l.view.get().Node.Propose(ctx, state.LedgerCommand(l.now(), plain)))
 }
 
 // localLedger gives the CA this member's copy of the ledger, for every handshake

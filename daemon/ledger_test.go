@@ -19,15 +19,15 @@ import (
 	"golang.org/x/crypto/acme"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/state"
 	"github.com/cleatd/cleat/pki"
-	"github.com/cleatd/cleat/state"
 )
 
 // createACMEOrder creates an ACME order that nobody finishes.
 func (m *testMember) createACMEOrder() {
 	m.t.Helper()
 	roots := x509.NewCertPool()
-	roots.AppendCertsFromPEM(m.member().pki.Bundle())
+	roots.AppendCertsFromPEM(m.member().certificates.authority.Bundle())
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		m.t.Fatal(err)
@@ -45,7 +45,7 @@ func (m *testMember) createACMEOrder() {
 // ledger returns the expiry of each ledger record by bucket and key.
 func (m *testMember) ledger() map[[2]string]time.Time {
 	m.t.Helper()
-	v, err := m.member().machine.View()
+	v, err := m.member().storage.machine.View()
 	if err != nil {
 		m.t.Fatal(err)
 	}
@@ -79,15 +79,15 @@ func TestLedgerExpiry_DeletesOnlyExpiredRecords(t *testing.T) {
 	if _, err := m.adminClient().CreateToken(testContext(t), &admin.CreateTokenRequest{Client: "bob"}); err != nil {
 		t.Fatal(err)
 	}
-	text, err := m.member().pki.CreateOneTimeToken(t.Context(), pki.OneTimeTokenRequest{Profile: pki.Client, Name: "carol", Addresses: []string{"localhost"}})
+	text, err := m.member().certificates.authority.CreateOneTimeToken(t.Context(), pki.OneTimeTokenRequest{Profile: pki.Client, Name: "carol", Addresses: []string{"localhost"}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	token, err := m.member().pki.VerifySignToken(text)
+	token, err := m.member().certificates.authority.VerifySignToken(text)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := m.member().pki.UseOneTimeToken(testContext(t), token); err != nil {
+	if err := m.member().certificates.authority.UseOneTimeToken(testContext(t), token); err != nil {
 		t.Fatal(err)
 	}
 	const hour, day = time.Hour, 24 * time.Hour
@@ -106,7 +106,7 @@ func TestLedgerExpiry_DeletesOnlyExpiredRecords(t *testing.T) {
 		{460 * day, []string{"pki/closed_families"}},
 	} {
 		now := began.Add(c.after)
-		if err := m.member().clock.deleteExpired(testContext(t), now); err != nil {
+		if err := m.member().services.clock.deleteExpired(testContext(t), now); err != nil {
 			t.Fatal(err)
 		}
 		before := left
@@ -141,10 +141,10 @@ func TestLedgerExpiry_IgnoresAClockThatJumps(t *testing.T) {
 			m.revoke(serial)
 			m.setClock(c.uptime, c.firstReading)
 			expired := pki.Op{Bucket: "test", Key: []byte("k"), Value: []byte{1}, Expires: time.Now().Add(-time.Hour - c.firstReading)}
-			if _, err := (ledger{m.member()}).Commit(testContext(t), []pki.Op{expired}); err != nil {
+			if _, err := m.member().certificates.ledger.Commit(testContext(t), []pki.Op{expired}); err != nil {
 				t.Fatal(err)
 			}
-			if err := m.member().clock.collect(testContext(t), time.Now().Add(year)); err != nil {
+			if err := m.member().services.clock.collect(testContext(t), time.Now().Add(year)); err != nil {
 				t.Fatal(err)
 			}
 			left := bucketsOf(m.ledger())
@@ -160,7 +160,7 @@ func TestLedgerExpiry_IgnoresAClockThatJumps(t *testing.T) {
 func (m *testMember) setClock(uptime, offset time.Duration) {
 	m.t.Helper()
 	record := fmt.Appendf(nil, `{"uptime": %d, "epochs": [%d]}`, uptime, time.Now().Add(offset-uptime).UnixMilli())
-	if _, err := (ledger{m.member()}).Commit(testContext(m.t), []pki.Op{{Bucket: "clock", Key: []byte("uptime"), Value: record}}); err != nil {
+	if _, err := m.member().certificates.ledger.Commit(testContext(m.t), []pki.Op{{Bucket: "clock", Key: []byte("uptime"), Value: record}}); err != nil {
 		m.t.Fatal(err)
 	}
 }
@@ -168,7 +168,7 @@ func (m *testMember) setClock(uptime, offset time.Duration) {
 func TestLedger_KeepsItemsWhileTheClockIsWrong(t *testing.T) {
 	const year = 365 * 24 * time.Hour
 	m := startMember(t, testOptions(t, shortDir(t)))
-	l, key := ledger{m.member()}, []byte("k")
+	l, key := m.member().certificates.ledger, []byte("k")
 	put := func(expires time.Time, condition pki.Condition) bool {
 		done, err := l.Commit(testContext(t), []pki.Op{{Bucket: "test", Key: key, Value: []byte{1}, Expires: expires, If: condition}})
 		if err != nil {
@@ -201,11 +201,11 @@ func TestLedgerExpiry_NeedsSeveralCommands(t *testing.T) {
 		for range collectBatch {
 			ops = append(ops, pki.Op{Bucket: "test", Key: []byte(rand.Text()), Value: []byte{1}, Expires: ends})
 		}
-		if _, err := (ledger{m.member()}).Commit(testContext(t), ops); err != nil {
+		if _, err := m.member().certificates.ledger.Commit(testContext(t), ops); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := m.member().clock.deleteExpired(testContext(t), ends); err != nil {
+	if err := m.member().services.clock.deleteExpired(testContext(t), ends); err != nil {
 		t.Fatal(err)
 	}
 	if left := bucketsOf(m.ledger()); slices.Contains(left, "test") {

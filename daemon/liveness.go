@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cleatd/cleat/daemon/replica"
+	"github.com/cleatd/cleat/daemon/cluster"
 	"github.com/cleatd/cleat/internal/backoff"
 )
 
@@ -23,8 +23,8 @@ type liveness struct {
 	stuckChecks atomic.Int64 // in a row
 }
 
-func (l *liveness) run(ctx context.Context, progress func() replica.Progress) error {
-	var last replica.Progress
+func (l *liveness) run(ctx context.Context, progress func() cluster.Progress) error {
+	var last cluster.Progress
 	for range backoff.Ticks(ctx, hangCheckInterval) {
 		if now := progress(); now.Stuck(last) {
 			l.stuckChecks.Add(1)

@@ -7,8 +7,8 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/cleatd/cleat/daemon/internal/diagnosis"
-	"github.com/cleatd/cleat/daemon/internal/systemd"
+	"github.com/cleatd/cleat/daemon/process"
+	"github.com/cleatd/cleat/daemon/systemd"
 )
 
 // NewLogger returns a logger that sends structured records to the journal if
@@ -21,7 +21,7 @@ func PrintError(w io.Writer, err error) {
 	written := make(chan struct{})
 	go func() {
 		defer close(written)
-		systemd.PrintError(w, diagnosis.OneLine(err))
+		systemd.PrintError(w, process.OneLine(err))
 	}()
 	select {
 	case <-written:

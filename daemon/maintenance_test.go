@@ -16,15 +16,15 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/cluster"
-	"github.com/cleatd/cleat/daemon/internal/maintenance"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/daemon/cluster"
+	"github.com/cleatd/cleat/daemon/membership"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // tryTurn makes one attempt, and returns the ID of the request. The error is the obstacle.
 func (m *testMember) tryTurn() (uint64, error) {
 	id := cluster.NewID()
-	r, err := m.member().turns.TakeTurn(testContext(m.t), &admin.TakeTurnRequest{Id: id})
+	r, err := m.member().admin.turns.TakeTurn(testContext(m.t), &admin.TakeTurnRequest{Id: id})
 	if err == nil && r.Obstacle != "" {
 		err = errors.New(r.Obstacle)
 	}
@@ -58,12 +58,12 @@ func (m *testMember) awaitObstacle(obstacle string) {
 // awaitHolder waits until the member's copy of the ledger has a holder, or none if that is 0.
 func (m *testMember) awaitHolder(holder uint64) {
 	m.t.Helper()
-	testprocess.Eventually(m.t, "the holder", func() error { return want(maintenance.Holder(m.member().machine), holder) })
+	testprocess.Eventually(m.t, "the holder", func() error { return want(membership.TurnHolder(m.member().storage.machine), holder) })
 }
 
 func (m *testMember) failCommand(id uint64) {
 	m.t.Helper()
-	must(m.t, second(m.member().turns.FinishCommand(testContext(m.t), &admin.FinishCommandRequest{Id: id, Failed: true})))
+	must(m.t, second(m.member().admin.turns.FinishCommand(testContext(m.t), &admin.FinishCommandRequest{Id: id, Failed: true})))
 }
 
 func TestTurn_GoesToOneOfTheMembersThatAskAtOnce(t *testing.T) {
@@ -99,9 +99,9 @@ func TestTurn_OutlastsItsLeaderUntilThatHasRestarted(t *testing.T) {
 	c := startRepairCluster(t, func(*Options) {})
 	one, two, three := c.members[0], c.members[1], c.members[2]
 	three.takeLeadership()
-	id, holder := three.takeTurn(), three.member().view.Self
-	testprocess.Eventually(t, "another leader", func() error { return want(three.member().node.Status().Leader == holder, false) })
-	r, err := three.member().turns.FinishCommand(testContext(t), &admin.FinishCommandRequest{Id: id})
+	id, holder := three.takeTurn(), three.member().view.get().Self
+	testprocess.Eventually(t, "another leader", func() error { return want(three.member().consensus.node.Status().Leader == holder, false) })
+	r, err := three.member().admin.turns.FinishCommand(testContext(t), &admin.FinishCommandRequest{Id: id})
 	if err != nil || r.Remains == "" {
 		t.Fatalf("after a success: %v, %v", r, err)
 	}
@@ -136,7 +136,7 @@ func TestTurn_IsGivenUpIfAVoterStopsBeforeItIsStored(t *testing.T) {
 	c := startRepairCluster(t, func(*Options) {})
 	one := c.members[0]
 	one.takeLeadership()
-	turns := one.member().turns
+	turns := one.member().admin.turns
 	status := turns.Status
 	var stale atomic.Pointer[admin.StatusResponse]
 	turns.Status = func(ctx context.Context, r *admin.StatusRequest) (*admin.StatusResponse, error) {
@@ -161,7 +161,7 @@ func TestTurn_EndsByAReleaseOrARemoval(t *testing.T) {
 	two.takeTurn()
 	two.awaitObstacle("this member has the turn for another command")
 	for _, m := range []*testMember{three, two} {
-		request := &admin.ReleaseTurnRequest{Member: m.member().view.Self}
+		request := &admin.ReleaseTurnRequest{Member: m.member().view.get().Self}
 		r, err := admin.NewMaintenanceClient(one.grpcConn()).ReleaseTurn(testContext(t), request)
 		must(t, err, want(r.GetReleased(), m == two))
 	}
@@ -178,12 +178,12 @@ func TestTurn_WaitOutlastsTheRemovalOfAVoter(t *testing.T) {
 	c := startRepairCluster(t, func(*Options) {})
 	one, three := c.members[0], c.members[2]
 	three.takeTurn()
-	check, err := one.member().turns.CheckTurn(testContext(t), new(admin.CheckTurnRequest))
+	check, err := one.member().admin.turns.CheckTurn(testContext(t), new(admin.CheckTurnRequest))
 	must(t, err, want(check.GetIntendedVoters(), 3))
 	holder := c.stop(2)
 	testprocess.Eventually(t, "the removal", func() error { return second(one.client.MemberRemove(testContext(t), holder)) })
 	testprocess.Eventually(t, "the obstacle", func() error {
-		r, err := one.member().turns.TakeTurn(testContext(t), &admin.TakeTurnRequest{Id: 1, IntendedVoters: check.IntendedVoters})
+		r, err := one.member().admin.turns.TakeTurn(testContext(t), &admin.TakeTurnRequest{Id: 1, IntendedVoters: check.IntendedVoters})
 		if err != nil || r.Obstacle == "" {
 			t.Fatalf("the member has got the turn, or failed: %v", err)
 		}
@@ -202,7 +202,7 @@ func TestTurn_MachineSaysWhetherItJoinsByItself(t *testing.T) {
 
 func TestTurn_IsGivenDespiteANoSpaceAlarm(t *testing.T) {
 	m := startMember(t, testOptions(t, shortDir(t)))
-	alarm := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: m.member().view.Self, Alarm: pb.AlarmType_NOSPACE}
+	alarm := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: m.member().view.get().Self, Alarm: pb.AlarmType_NOSPACE}
 	must(t, second(pb.NewMaintenanceClient(m.grpcConn()).Alarm(testContext(t), alarm)))
 	if m.put("key", 1) == nil {
 		t.Fatal("the alarm does not refuse writes")

@@ -30,14 +30,14 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/cluster"
-	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/cluster"
+	"github.com/cleatd/cleat/daemon/listen"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/internal/memberlist"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/internal/state"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/raft"
-	"github.com/cleatd/cleat/state"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // list returns the member list of one member, by name.
@@ -152,7 +152,7 @@ func TestMembers_AddedJoinedAndRemoved(t *testing.T) {
 func TestMembers_LeaderTransferredAndRemoved(t *testing.T) {
 	members := startThree(t)
 	id := func(m *testMember) uint64 { return m.d.process.Dir.MemberID() }
-	leader := members[0].member().node.Status().Leader
+	leader := members[0].member().consensus.node.Status().Leader
 	at := slices.IndexFunc(members, func(m *testMember) bool { return id(m) == leader })
 	old, next, third := members[at], members[(at+1)%3], members[(at+2)%3]
 	if _, err := next.client.MoveLeader(testContext(t), id(next)); !errors.Is(err, rpctypes.ErrNotLeader) {
@@ -190,20 +190,20 @@ func TestMemberRemoval_FinishedByTheNextLeader(t *testing.T) {
 	if err := removed.shutdown(); err != nil {
 		t.Fatal(err)
 	}
-	if err := markLeaving(testContext(t), left.member().node, id); err != nil {
+	if err := markLeaving(testContext(t), left.member().consensus.node, id); err != nil {
 		t.Fatal(err)
 	}
-	if err := left.member().node.Remove(testContext(t), id); err != nil {
+	if err := left.member().consensus.node.Remove(testContext(t), id); err != nil {
 		t.Fatal(err)
 	}
 	left.awaitStatus(func(*admin.StatusResponse) error {
-		if _, listed := left.member().machine.Member(id); listed || !left.member().machine.Removed(id) {
+		if _, listed := left.member().storage.machine.Member(id); listed || !left.member().storage.machine.Removed(id) {
 			return fmt.Errorf("member %x is still listed", id)
 		}
 		return nil
 	})
 	testprocess.Eventually(t, "its certificates are revoked", func() error {
-		issued, err := left.member().pki.ListIssued(testContext(t), func(i pki.IssuedCertificate) bool { return i.Member == id })
+		issued, err := left.member().certificates.authority.ListIssued(testContext(t), func(i pki.IssuedCertificate) bool { return i.Member == id })
 		if len(issued) == 0 || slices.ContainsFunc(issued, func(i pki.IssuedCertificate) bool { return i.Revoked == nil }) {
 			return fmt.Errorf("not all of %d (%v)", len(issued), err)
 		}
@@ -216,18 +216,18 @@ func TestMemberRemoval_FinishedByTheNextLeader(t *testing.T) {
 func TestMemberRemoval_IsNotUndoneByAnArrival(t *testing.T) {
 	members := startThreeWith(t, func(o *Options) { o.faults.ignoreRemoval = true })
 	for _, m := range members {
-		defer m.member().members.LockRemovals()() // no leader finishes the removal
+		defer m.member().services.members.LockRemovals()() // no leader finishes the removal
 	}
 	removed, left := members[2].member(), members[0].member()
 	ctx, id := testContext(t), removed.Dir.MemberID()
-	must(t, markLeaving(ctx, left.node, id))
-	must(t, left.node.Remove(ctx, id))
+	must(t, markLeaving(ctx, left.consensus.node, id))
+	must(t, left.consensus.node.Remove(ctx, id))
 	request := &admin.ArriveRequest{Name: removed.Config().Name, PeerUrls: removed.Listeners.PeerURLs(), ClientUrls: removed.Listeners.ClientURLs(), Format: removed.NewestFormat}
-	err := removed.peers.Invoke(ctx, 0, left.Listeners.PeerAddress(), admin.Peer_Arrive_FullMethodName, request, new(admin.ArriveResponse))
+	err := removed.consensus.peers.Invoke(ctx, 0, left.Listeners.PeerAddress(), admin.Peer_Arrive_FullMethodName, request, new(admin.ArriveResponse))
 	if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "is being removed") {
 		t.Errorf("the arrival returns %v; want Unavailable, because of the removal", err)
 	}
-	if _, listed := cluster.FindMember(left.node.Members(), id); listed {
+	if _, listed := cluster.FindMember(left.consensus.node.Members(), id); listed {
 		t.Errorf("member %x is in the configuration again", id)
 	}
 }
@@ -266,7 +266,7 @@ func TestMemberRemoval_RefusedForTheQuorum(t *testing.T) {
 		if _, err := m.client.Get(testContext(t), "k"); err != nil {
 			t.Fatal(err)
 		}
-		if row, known := m.member().machine.Member(id); !known || row.Leaving {
+		if row, known := m.member().storage.machine.Member(id); !known || row.Leaving {
 			t.Errorf("its record: %+v, %v", row, known)
 		}
 	}
@@ -315,7 +315,7 @@ func TestLearner_PromotedOnlyWhenCaughtUp(t *testing.T) {
 		t.Fatalf("it does not lag: %v, %v", r, err)
 	}
 	one.awaitStatus(func(*admin.StatusResponse) error {
-		_, err := one.member().node.Request(testContext(t), id, []byte{0xff})
+		_, err := one.member().consensus.node.Request(testContext(t), id, []byte{0xff})
 		if err != nil && strings.Contains(err.Error(), "unknown request type") {
 			return nil // it answers
 		}
@@ -337,7 +337,7 @@ func TestLearner_PromotedOnlyWhenCaughtUp(t *testing.T) {
 func leaderFirst(t *testing.T) []*testMember {
 	t.Helper()
 	members := startThree(t)
-	leader := members[0].member().node.Status().Leader
+	leader := members[0].member().consensus.node.Status().Leader
 	at := slices.IndexFunc(members, func(m *testMember) bool { return m.d.process.Dir.MemberID() == leader })
 	members[0], members[at] = members[at], members[0]
 	return members
@@ -460,7 +460,7 @@ func TestMoveLeader_NamesAMemberThatIsDown(t *testing.T) {
 	down := members[2].d.process.Dir.MemberID()
 	must(t, members[2].shutdown())
 	members[0].awaitWrite()
-	err := members[0].member().members.MoveLeader(testContext(t), down)
+	err := members[0].member().services.members.MoveLeader(testContext(t), down)
 	if status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), hexid.Padded(down)) {
 		t.Errorf("got %v; want FailedPrecondition with the member's ID", err)
 	}

@@ -14,8 +14,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/state"
 	"github.com/cleatd/cleat/raft"
-	"github.com/cleatd/cleat/state"
 )
 
 func TestMemberUpdate_DisplacedMemberHoldsNoAddress(t *testing.T) {
@@ -70,7 +70,9 @@ func TestMembers_RemovedMeanwhileIsNotFound(t *testing.T) {
 		id := learner.join(members[0].invite(&admin.InviteRequest{Learner: true}))
 		awaitRegistered(t, members[0], members[1], members[2], learner)
 		must(t, learner.shutdown())
-		follower := members[slices.IndexFunc(members, func(m *testMember) bool { return m.member().node.Status().Leader != m.d.process.Dir.MemberID() })]
+		follower := members[slices.IndexFunc(members, func(m *testMember) bool {
+			return m.member().consensus.node.Status().Leader != m.d.process.Dir.MemberID()
+		})]
 		remove := func() {
 			if _, err := members[0].client.MemberRemove(testContext(t), id); err != nil {
 				t.Error(err)

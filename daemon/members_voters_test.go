@@ -16,11 +16,11 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/cluster"
-	"github.com/cleatd/cleat/daemon/internal/membership"
+	"github.com/cleatd/cleat/daemon/cluster"
+	"github.com/cleatd/cleat/daemon/membership"
 	"github.com/cleatd/cleat/internal/hexid"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
-	"github.com/cleatd/cleat/state"
+	"github.com/cleatd/cleat/internal/state"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // seatedCluster has the setting voters, a cluster token, and the key k.
@@ -108,7 +108,7 @@ func (m *testMember) awaitStandby(old uint64) {
 func (m *testMember) putInLedger(bucket, key, value string) {
 	m.t.Helper()
 	put := state.Op{Bucket: bucket, Key: []byte(key), Value: []byte(value)}
-	must(m.t, second(cluster.Committed(m.member().node.Propose(testContext(m.t), state.LedgerCommand(time.Now(), []state.Op{put})))))
+	must(m.t, second(cluster.Committed(m.member().consensus.node.Propose(testContext(m.t), state.LedgerCommand(time.Now(), []state.Op{put})))))
 }
 
 func TestVoters_SilentOneIsExchangedAndReturnsAsAStandby(t *testing.T) {
@@ -183,7 +183,7 @@ func TestVoters_RemovedMemberFollowsOnRemoval(t *testing.T) {
 	c.add("d").awaitStandby(0)
 	id := c.stop("c")
 	a.putInLedger("members/exchanged", hexid.Padded(id), "1") // as after an exchange that has failed
-	if !membership.WasExchanged(a.member().machine, id) {
+	if !membership.WasExchanged(a.member().storage.machine, id) {
 		t.Fatal("the mark has no effect")
 	}
 	a.removeID(id)
@@ -240,7 +240,7 @@ func TestVoters_SuccessionIsFinishedOrWithdrawnByAnyLeader(t *testing.T) {
 
 	a.putInLedger("members/succession", "current", succession)
 	testprocess.Eventually(t, "a succession without its promotion is withdrawn", func() error {
-		left, _ := a.member().machine.LedgerList(time.Time{}, "members/succession", nil)
+		left, _ := a.member().storage.machine.LedgerList(time.Time{}, "members/succession", nil)
 		return want(len(left), 0)
 	})
 	testprocess.Eventually(t, "d is promoted", func() error { return second(a.client.MemberPromote(testContext(t), ids["d"].id)) })
@@ -315,7 +315,7 @@ func TestMemberRemoval_RefusedIfTheQuorumWouldNeedTheHolderOfTheTurn(t *testing.
 func TestMemberRemoval_InterruptedOneDoesNotBlockTurnsForEver(t *testing.T) {
 	members := startThreeWith(t, func(o *Options) { o.Config.ElectionTimeout = 250 * time.Millisecond })
 	one := members[0]
-	must(t, markLeaving(testContext(t), one.member().node, members[2].d.process.Dir.MemberID()))
+	must(t, markLeaving(testContext(t), one.member().consensus.node, members[2].d.process.Dir.MemberID()))
 	one.awaitObstacle("three is being removed")
 	one.takeTurn()
 	one.awaitRoles("one three two |")

@@ -18,17 +18,18 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/datadir"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/daemon/datadir"
+	"github.com/cleatd/cleat/internal/health"
+	"github.com/cleatd/cleat/internal/state"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
-	"github.com/cleatd/cleat/state"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // Every fault that cleatctl status reports raises an alert, and a healthy cluster raises none.
 func TestAlerts_FireForEveryFault(t *testing.T) {
 	if _, err := os.Stat(promtool); err != nil {
-		t.Skipf("%v: run make setup, on Debian", err) // make test-all installs promtool, and lists what was skipped
+		t.Skipf("%v: run make setup, on Debian", err) // make ci installs promtool, and lists what was skipped
 	}
 	cases := map[string]func(*testing.T, *monitoring){
 		"members":         alertOnLostMembers,
@@ -49,22 +50,27 @@ func TestAlerts_FireForEveryFault(t *testing.T) {
 		"agent's quorum":  alertOnAgentWithoutQuorum,
 		"second clusters": alertOnSecondCluster,
 	}
-	seen, ran := map[faultAlert]bool{}, 0
+	seen, ran := map[string]bool{}, 0
 	for name, run := range cases {
 		t.Run(name, func(t *testing.T) {
 			ran++
 			run(t, &monitoring{t: t, seen: seen})
 		})
 	}
-	for _, row := range faultAlerts {
-		if ran == len(cases) && !seen[row] {
-			t.Errorf("no case causes the fault %q", row.text)
+	// A fault needs a case, unless another one with the same check and alerts has one. The metric
+	// cleat_faults counts all that name CleatMemberFault, so these need none.
+	for _, p := range health.Table() {
+		isCaused := slices.ContainsFunc(health.Table(), func(other *health.Problem) bool {
+			return seen[other.Code] && other.Check == p.Check && slices.Equal(other.Alerts, p.Alerts)
+		})
+		if ran == len(cases) && p.Fault && !isCaused && !slices.Contains(p.Alerts, "CleatMemberFault") {
+			t.Errorf("no case causes the fault %s", p.Code)
 		}
 	}
 }
 
 func withMetricsListener(t *testing.T) func(*Options) {
-	return func(o *Options) { o.Config.ListenMetrics = testprocess.FreeAddress(t, 24_000) }
+	return func(o *Options) { o.Config.ListenMetrics = testprocess.FreeAddress(t) }
 }
 
 func monitoredOptions(t *testing.T, name string) Options {
@@ -151,7 +157,7 @@ func alertOnDisks(t *testing.T, p *monitoring) {
 	stalled.d.process.Reserve.Set(0)
 	disks[2].size.Store(0)
 	testprocess.Eventually(t, "the member stalls", func() error {
-		if s := stalled.member().guard.Status(); !s.GetStalled() {
+		if s := stalled.member().services.guard.Status(); !s.GetStalled() {
 			return errors.Join(members[0].put("large", 2*fakeValue), fmt.Errorf("its status is %v", s))
 		}
 		return nil
@@ -248,7 +254,7 @@ func alertOnSecondSite(t *testing.T, p *monitoring) {
 	m := startMember(t, monitoredOptions(t, "one"))
 	p.targets = []*testMember{m}
 	for _, command := range [][]byte{state.FollowCommand(source), state.CaughtUpCommand(source, time.Now().Add(-31*time.Second))} {
-		must(t, second(m.member().node.Propose(testContext(t), command)))
+		must(t, second(m.member().consensus.node.Propose(testContext(t), command)))
 	}
 	p.expect("may lack the changes", "CleatFollowLag")
 }
@@ -258,8 +264,8 @@ func alertOnFence(t *testing.T, p *monitoring) {
 	m := startMember(t, monitoredOptions(t, "one"))
 	p.targets = []*testMember{m}
 	change := func(action state.FenceAction) {
-		command := state.FenceCommand(state.Identity{Root: true}, action, successor, m.member().machine.Fence().Index)
-		must(t, second(m.member().node.Propose(testContext(t), command)))
+		command := state.FenceCommand(state.Identity{Root: true}, action, successor, m.member().storage.machine.Fence().Index)
+		must(t, second(m.member().consensus.node.Propose(testContext(t), command)))
 	}
 	change(state.RaiseFence)
 	p.expect("has begun to take over", "CleatFenced")

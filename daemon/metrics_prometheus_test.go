@@ -22,57 +22,74 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/doctor"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/internal/health"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
-const promtool = "../.build/promtool"
+const (
+	promtool   = "../.build/promtool"
+	alertRules = "../packaging/prometheus/cleat.rules.yml"
+)
 
 // monitoring stands for a Prometheus that scrapes real members and agents. promtool evaluates
 // the shipped rules as if their metrics stayed the same for longer than any alert waits.
 type monitoring struct {
 	t       *testing.T
 	targets []*testMember
-	client  *tls.Config   // if set, members are scraped at their client ports
-	ahead   time.Duration // the clocks of Prometheus and cleatctl
-	seen    map[faultAlert]bool
+	client  *tls.Config     // if set, members are scraped at their client ports
+	ahead   time.Duration   // the clock by which Prometheus and the status are judged
+	seen    map[string]bool // the codes of the faults that the cases have caused
 }
 
 // expect waits until the status of a target has a fault with that text, or none has any if
 // the text is empty, and exactly these alerts fire. Every fault must have one of them.
 func (p *monitoring) expect(fault string, alerts ...string) {
 	p.t.Helper()
-	var faults []string
+	var faults doctor.Findings
 	testprocess.Eventually(p.t, "the alerts fire", func() error {
 		faults = p.faults()
-		reported := slices.ContainsFunc(faults, func(f string) bool { return strings.Contains(f, fault) })
+		reported := slices.ContainsFunc(faults, func(f doctor.Finding) bool { return strings.Contains(f.What, fault) })
 		if reported != (fault != "") {
 			return fmt.Errorf("the faults are %q, want %q", faults, fault)
 		}
 		return errors.Join(checkAlerted(faults, alerts), p.checkFiring(alerts))
 	})
-	for _, row := range faultAlerts {
-		if slices.ContainsFunc(faults, func(f string) bool { return row.covers(f, alerts) }) {
-			p.seen[row] = true
-		}
+	for _, f := range faults {
+		p.seen[f.Code] = true
 	}
 }
 
-func (row faultAlert) covers(fault string, firing []string) bool {
+func checkAlerted(faults doctor.Findings, firing []string) error {
 	fires := func(alert string) bool { return slices.Contains(firing, alert) }
-	return strings.Contains(fault, row.text) && slices.ContainsFunc(strings.Fields(row.alerts), fires)
+	for _, f := range faults {
+		if !slices.ContainsFunc(alertsOf(f), fires) {
+			return fmt.Errorf("none of %v is an alert for the fault %q", firing, f.What)
+		}
+	}
+	return nil
 }
 
-func checkAlerted(faults, firing []string) error {
-	for _, fault := range faults {
-		if !slices.ContainsFunc(faultAlerts, func(row faultAlert) bool { return row.covers(fault, firing) }) {
-			return fmt.Errorf("none of %v is an alert for the fault %q", firing, fault)
+// alertsOf returns the alerts of a fault. At least one of them must fire.
+func alertsOf(f doctor.Finding) []string {
+	for _, p := range health.Table() {
+		if p.Code == f.Code {
+			return p.Alerts
+		}
+	}
+	switch f.Check { // cleatctl's own faults have no code
+	case "leader":
+		return []string{"CleatNoLeader"}
+	case "member":
+		return []string{
+			"CleatMemberDown", "CleatMemberNotScraped", "CleatMemberUnreachable", "CleatMemberCorrupt",
+			"CleatNoLeader", "CleatSecondCluster",
 		}
 	}
 	return nil
 }
 
 // faults returns what cleatctl status reports at the targets that have a status.
-func (p *monitoring) faults() (faults []string) {
+func (p *monitoring) faults() (faults doctor.Findings) {
 	for _, m := range p.targets {
 		conn := m.grpcConn()
 		s, err := admin.NewAdminClient(conn).Status(testContext(p.t), &admin.StatusRequest{Members: true})
@@ -82,7 +99,7 @@ func (p *monitoring) faults() (faults []string) {
 		}
 		for _, f := range doctor.Advise(s, time.Now().Add(p.ahead)) {
 			if f.Grade == doctor.Fault {
-				faults = append(faults, f.What)
+				faults = append(faults, f)
 			}
 		}
 	}
@@ -131,7 +148,9 @@ func (p *monitoring) samples() map[string]float64 {
 			name, labels, _ := strings.Cut(strings.TrimSuffix(line[:at], "}"), "{")
 			// promtool loads only 10,000 samples, and these raise no alert while they stay the same.
 			countsRequests := strings.HasSuffix(name, "_bucket") || strings.HasPrefix(name, "grpc_")
-			if line[0] == '#' || countsRequests || !strings.Contains(string(rules), name) {
+			// One finding that is 0 suffices for CleatFindingsMissing.
+			isAbsent := name == "cleat_findings" && line[at:] == " 0\n" && !strings.Contains(labels, `"disk-low"`)
+			if line[0] == '#' || countsRequests || isAbsent || !strings.Contains(string(rules), name) {
 				continue
 			}
 			value, err := strconv.ParseFloat(strings.TrimSpace(line[at:]), 64)

@@ -5,6 +5,7 @@ package daemon
 import (
 	"context"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -12,8 +13,12 @@ import (
 	dto "github.com/prometheus/client_model/go"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/agent"
+	"github.com/cleatd/cleat/daemon/adminserver"
+	"github.com/cleatd/cleat/daemon/agent"
+	"github.com/cleatd/cleat/daemon/cluster"
+	"github.com/cleatd/cleat/daemon/process"
 	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/internal/health"
 	"github.com/cleatd/cleat/internal/hexid"
 )
 
@@ -23,31 +28,50 @@ import (
 //
 //	scrape ── requested ──► run ──► Status of all members ──► last ──► the next scrape
 //
-// A member that nobody scrapes makes no calls.
+// Only the first scrape waits for its response, because zeros would resolve the alerts at each
+// restart. A member that nobody scrapes makes no calls.
 type statusMetrics struct {
-	member    *member
+	registry *prometheus.Registry
+	view     cluster.View
+	server   *adminserver.Server
+
 	requested chan struct{}
+	responded chan struct{}                        // closed when the first call has returned
 	last      atomic.Pointer[admin.StatusResponse] // nil before the first response
 }
 
-// minStatusInterval limits the calls that scrapes can cause.
-const minStatusInterval = time.Second
+const (
+	// minStatusInterval limits the calls that scrapes can cause.
+	minStatusInterval = time.Second
+
+	// maxFirstWait is enough for a status from which a member is missing.
+	maxFirstWait = cluster.StatusTimeout + time.Second
+)
 
 var (
 	descReachable = describe("cleat_member_reachable",
 		"1 for this member and for each one that responded to it after the previous scrape, otherwise 0; by role: voter, learner.",
 		"server_id", "role")
+	descFindings = describe("cleat_findings",
+		"Problems with an alert that this member found in itself or its cluster after the previous scrape.",
+		"code", "severity")
 	descFaults = describe("cleat_faults",
-		"Faults that this member found in itself after the previous scrape, by check; cleatctl status describes them.", "check")
+		"Faults that this member found in itself after the previous scrape, by check; cleatctl status describes them.",
+		"check")
 )
 
 // exportStatus registers the metrics, and returns the gatherer for scrapes.
-func (m *member) exportStatus(run context.Context) (prometheus.Gatherer, error) {
-	s := &statusMetrics{member: m, requested: make(chan struct{}, 1)}
-	if err := m.Registry.Register(s); err != nil {
+func exportStatus(
+	run context.Context, t *process.Tasks, v cluster.View, server *adminserver.Server,
+) (prometheus.Gatherer, error) {
+	s := &statusMetrics{
+		registry: t.Registry, view: v, server: server,
+		requested: make(chan struct{}, 1), responded: make(chan struct{}),
+	}
+	if err := t.Registry.Register(s); err != nil {
 		return nil, err
 	}
-	m.Supervise(run, "status for metrics", s.run)
+	t.Supervise(run, "status for metrics", s.run)
 	return s, nil
 }
 
@@ -57,10 +81,16 @@ func (s *statusMetrics) Gather() ([]*dto.MetricFamily, error) {
 	case s.requested <- struct{}{}:
 	default: // one is pending
 	}
-	return s.member.Registry.Gather()
+	select {
+	case <-s.responded:
+	case <-time.After(maxFirstWait):
+	}
+	return s.registry.Gather()
 }
 
 func (s *statusMetrics) run(ctx context.Context) error {
+	respond := sync.OnceFunc(func() { close(s.responded) })
+	defer respond()
 	for {
 		select {
 		case <-ctx.Done():
@@ -68,10 +98,11 @@ func (s *statusMetrics) run(ctx context.Context) error {
 		case <-s.requested:
 		}
 		// Status logs its own errors. A canceled call says nothing about the other members.
-		response, err := s.member.adminServer.Status(ctx, &admin.StatusRequest{Members: true})
+		response, err := s.server.Status(ctx, &admin.StatusRequest{Members: true})
 		if err == nil && ctx.Err() == nil {
 			s.last.Store(response)
 		}
+		respond()
 		_ = backoff.Sleep(ctx, minStatusInterval) // the loop checks ctx
 	}
 }
@@ -79,13 +110,17 @@ func (s *statusMetrics) run(ctx context.Context) error {
 // Describe implements prometheus.Collector.
 func (s *statusMetrics) Describe(out chan<- *prometheus.Desc) {
 	out <- descReachable
+	out <- descFindings
 	out <- descFaults
 }
 
 // Collect implements prometheus.Collector.
 func (s *statusMetrics) Collect(out chan<- prometheus.Metric) {
-	last, view := s.last.Load(), s.member.view
-	for check, count := range ownFaults(last) {
+	last, view := s.last.Load(), s.view
+	for p, count := range health.Count(last) {
+		out <- prometheus.MustNewConstMetric(descFindings, prometheus.GaugeValue, float64(count), p.Code, p.Severity())
+	}
+	for check, count := range health.CountMemberFaults(last) {
 		out <- prometheus.MustNewConstMetric(descFaults, prometheus.GaugeValue, float64(count), check)
 	}
 	if !view.State.Replicates() { // its list of members is that of a cluster which it has left
@@ -114,24 +149,6 @@ func isUnreachable(s *admin.StatusResponse, id uint64) bool {
 	})
 }
 
-// ownFaults counts a member's faults by check: every notice that is one, and those that
-// cleatctl status derives from fields which have no metric. s may be nil.
-func ownFaults(s *admin.StatusResponse) map[string]int {
-	faults := map[string]int{"disk": 0, "lag": 0}
-	switch {
-	case s.GetSpace().GetStalled():
-		faults["disk"]++
-	case s.NewestLagReport().Of(s.GetMemberId()).GetLosing():
-		faults["lag"]++
-	}
-	for _, n := range s.GetNotices() {
-		if n.Fault {
-			faults[n.Check]++
-		}
-	}
-	return faults
-}
-
 // newWaitingFaults returns cleat_faults of a machine that waits, which is its one fault.
 func newWaitingFaults(check string) prometheus.Collector {
 	return prometheus.CollectorFunc(func(out chan<- prometheus.Metric) {
@@ -153,8 +170,9 @@ func newAgentFaults(count func() int) prometheus.Collector {
 }
 
 func agentFaults(s agent.Status, now time.Time) (count int) {
-	for _, u := range s.Users {
-		if !u.Connected || u.Problem != "" || now.After(u.NotAfter) {
+	status := &admin.StatusResponse{Agent: describeAgent(s)}
+	for _, finding := range health.Judge(status, now) {
+		if finding.Fault {
 			count++
 		}
 	}

@@ -14,16 +14,18 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/doctor"
-	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/datadir"
+	"github.com/cleatd/cleat/daemon/restore"
 	"github.com/cleatd/cleat/internal/hexid"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
-	"github.com/cleatd/cleat/internal/testsupport/unraced"
 	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/test/support/testprocess"
+	"github.com/cleatd/cleat/test/support/unraced"
 )
 
 // awaitFinding waits until cleatctl status would report a problem.
@@ -35,7 +37,7 @@ func (m *testMember) awaitFinding(grade doctor.Grade, text string) {
 		if err != nil {
 			return err
 		}
-		found := doctor.Advise(s, s.Time.AsTime())
+		found := doctor.Advise(s, time.Now())
 		if !slices.ContainsFunc(found, func(f doctor.Finding) bool { return f.Grade == grade && strings.Contains(f.String(), text) }) {
 			return fmt.Errorf("no %s with %q in %v", grade, text, found)
 		}
@@ -96,7 +98,7 @@ func TestOtherClusters_OldImageOfARemovedFounderIsReported(t *testing.T) {
 	members := startRejoining(t, options)
 	members[1].remove(members[0])
 	remaining := members[1]
-	if err := startMember(t, image).member().joins.CheckAdmitted(testContext(t), remaining.d.process.Dir.MemberID()); err == nil {
+	if err := startMember(t, image).member().peerServer.joins.CheckAdmitted(testContext(t), remaining.d.process.Dir.MemberID()); err == nil {
 		t.Error("the old image would add a member that it has not admitted")
 	}
 	remaining.awaitFinding(doctor.Fault, image.Config.ListenPeer+" on copies")
@@ -113,7 +115,7 @@ func recoverFirst(t *testing.T, members []*testMember) (options []Options) {
 		options = append(options, m.restartOptions())
 		_ = m.shutdown() // the last members cannot transfer leadership
 	}
-	_, err := Recover(options[0], RecoverOptions{})
+	_, err := Recover(options[0], restore.RecoverOptions{})
 	must(t, err)
 	return options
 }
@@ -153,11 +155,11 @@ func TestRecover_OldMajorityProbesItsFormerAddresses(t *testing.T) {
 	unraced.Skip(t, "a harmless data race in hraft, see TestMemberUpdate_ChangesTheAddress")
 	options := recoverFirst(t, startThree(t))
 	former := options[1].Config.ListenPeer
-	options[0].Config.ListenPeer, options[1].Config.ListenPeer = former, testprocess.FreeAddress(t, 24_000)
+	options[0].Config.ListenPeer, options[1].Config.ListenPeer = former, testprocess.FreeAddress(t)
 	old := startTogether(t, options[1:])
 	for _, m := range old {
 		testprocess.Eventually(t, "raft has the new address", func() error {
-			return want(slices.ContainsFunc(m.member().node.Members(), func(r raft.Member) bool { return r.Address == former }), false)
+			return want(slices.ContainsFunc(m.member().consensus.node.Members(), func(r raft.Member) bool { return r.Address == former }), false)
 		})
 	}
 	must(t, old[0].put("old", 10))
@@ -181,7 +183,7 @@ func TestRecover_CopyStopsNobody(t *testing.T) {
 	o := members[2].restartOptions()
 	must(t, members[2].shutdown())
 	o = copyOptions(t, o)
-	_, err := Recover(o, RecoverOptions{}) // a repetition must not forget the old members
+	_, err := Recover(o, restore.RecoverOptions{}) // a repetition must not forget the old members
 	must(t, err)
 	recoverAt(t, o.Config.DataDir).awaitFinding(doctor.Fault, "before a recovery")
 	must(t, members[0].put("k", 10))
@@ -192,10 +194,10 @@ func TestRecover_RemovedMemberStopsNobody(t *testing.T) {
 	options := equalOptions(t, "one", "two")
 	members := startRejoining(t, options)
 	members[0].remove(members[1])
-	_, err := Recover(options[1], RecoverOptions{})
+	_, err := Recover(options[1], restore.RecoverOptions{})
 	must(t, err)
 	recovered := startMember(t, options[1])
-	if recovered.member().detector.Supersedes(1, 2, "") {
+	if recovered.member().services.detector.Supersedes(1, 2, "") {
 		t.Error("it would stop a member that has missed its removal")
 	}
 	for _, m := range []*testMember{members[0], recovered} {

@@ -13,102 +13,107 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
-	adminserver "github.com/cleatd/cleat/admin/server"
-	"github.com/cleatd/cleat/daemon/internal/cluster"
-	"github.com/cleatd/cleat/daemon/internal/credential"
-	"github.com/cleatd/cleat/daemon/internal/listen"
-	"github.com/cleatd/cleat/daemon/internal/maintenance"
-	"github.com/cleatd/cleat/daemon/internal/membership"
-	"github.com/cleatd/cleat/daemon/internal/repair"
+	"github.com/cleatd/cleat/daemon/adminserver"
+	"github.com/cleatd/cleat/daemon/cluster"
+	"github.com/cleatd/cleat/daemon/credential"
+	"github.com/cleatd/cleat/daemon/fence"
+	"github.com/cleatd/cleat/daemon/listen"
+	"github.com/cleatd/cleat/daemon/membership"
+	"github.com/cleatd/cleat/daemon/process"
+	"github.com/cleatd/cleat/daemon/repair"
 	"github.com/cleatd/cleat/internal/hexid"
-	"github.com/cleatd/cleat/peer"
+	"github.com/cleatd/cleat/internal/peer"
 	"github.com/cleatd/cleat/pki"
 )
 
-// openPeers starts the peer listener and lets this member call others.
-func (m *member) openPeers() {
-	m.adminServer = m.newAdminServer()
-	m.joins = membership.NewAdmission(m.members, m.pki)
-	m.repairs = repair.New(m.view, repair.Config{
-		Dir:          m.Dir,
-		Settings:     m.Settings,
-		Members:      m.members,
-		Incarnations: m.incarnations,
-		Authority:    m.pki,
-		Ledger:       ledger{m},
-		Scrubber:     m.scrub,
-		Recorded:     m.corruption,
-		Compared:     m.divergence.Included,
-		Registerer:   m.Registry,
-		Logger:       m.Log,
-		LacksSpace:   func() bool { return m.view.Node.LacksSpace() || !m.guard.HasSpace() },
-	})
-	m.turns = maintenance.New(m.view, maintenance.Config{
-		Status:     m.adminServer.Status,
-		InRepair:   m.members.InRepair,
-		Socket:     m.Listeners.SocketPath(),
-		RunDir:     "/run",
-		Registerer: m.Registry,
-		Logger:     m.Log,
-	})
-	if m.peers == nil {
-		return
-	}
-	join := adminserver.NewJoinServer(m.pki, m.joins.Check, adminserver.Discovery{
-		Token: func() (pki.ClusterToken, error) { return credential.ClusterToken(m.Config()) }, Check: m.checkDiscovery,
-	}, m.Log)
-	m.peers.Start(m.pki, peer.Services{
-		HandleCall:       m.node.HandleCall,
-		HandleCheckpoint: m.node.ReceiveCheckpoint,
-		RegisterMember: func(r grpc.ServiceRegistrar) {
-			admin.RegisterPeerServer(r, peerServer{member: m})
-			admin.RegisterPeerActivityServer(r, m.activity)
-			repair.Register(r, m.repairs)
-		},
-		RegisterJoin:        func(r grpc.ServiceRegistrar) { join.Register(r); m.detector.Register(r) },
-		OnRefusedConnection: auditRefused(m.pki, listen.Peer),
-		OnRemoved:           func(exchanged bool) { m.onRemoved(nil, exchanged) },
-		WasExchanged:        func(id uint64) bool { return membership.WasExchanged(m.view.Machine, id) },
-		Supersedes:          m.detector.Supersedes,
-	}, m.Listeners.Borrow(listen.Peer)...)
-}
-
+// peerServer serves the calls of other members, and of machines that want to join.
 type peerServer struct {
 	admin.UnimplementedPeerServer
-	*member
+
+	process   *process.Process
+	view      cluster.View
+	removal   *removal
+	authority *pki.Authority
+	exchange  *fence.Exchange
+	detector  *fence.Detector
+	status    *adminserver.Server
+
+	joins *membership.Admission
+}
+
+func newPeerServer(
+	p *process.Process, c *consensus, authority *pki.Authority, s *services, status *adminserver.Server,
+) *peerServer {
+	return &peerServer{
+		process:   p,
+		view:      c.view(),
+		removal:   c.removal,
+		authority: authority,
+		exchange:  s.exchange,
+		detector:  s.detector,
+		status:    status,
+		joins:     membership.NewAdmission(s.members, authority),
+	}
+}
+
+// start starts the peer listener, if the member has one, and lets this member call others.
+func (s *peerServer) start(activity *activity, repairs *repair.Service) {
+	if s.view.Peers == nil {
+		return
+	}
+	join := adminserver.NewJoinServer(s.authority, s.joins.Check, adminserver.Discovery{
+		Token: func() (pki.ClusterToken, error) { return credential.ClusterToken(s.process.Config()) },
+		Check: s.checkDiscovery,
+	}, s.process.Log)
+	s.view.Peers.Start(s.authority, peer.Services{
+		HandleCall:       s.view.Node.HandleCall,
+		HandleCheckpoint: s.view.Node.ReceiveCheckpoint,
+		RegisterMember: func(r grpc.ServiceRegistrar) {
+			admin.RegisterPeerServer(r, s)
+			admin.RegisterPeerActivityServer(r, activity)
+			repair.Register(r, repairs)
+		},
+		RegisterJoin: func(r grpc.ServiceRegistrar) {
+			join.Register(r)
+			s.detector.Register(r)
+		},
+		OnRefusedConnection: auditRefused(s.authority, listen.Peer),
+		OnRemoved:           func(exchanged bool) { s.removal.begin(nil, exchanged) },
+		WasExchanged:        func(id uint64) bool { return membership.WasExchanged(s.view.Machine, id) },
+		Supersedes:          s.detector.Supersedes,
+	}, s.process.Listeners.Borrow(listen.Peer)...)
+}
+
+// checkDiscovery lets no machine join a member that may still yield.
+func (s *peerServer) checkDiscovery(ctx context.Context, r *admin.DiscoverRequest) error {
+	if s.detector.Undecided() {
+		return status.Error(codes.Unavailable,
+			"it was restored, and is checking whether another machine was restored too")
+	}
+	return s.joins.CheckDiscovery(ctx, r)
 }
 
 // Arrive adds a member that was admitted.
-func (s peerServer) Arrive(ctx context.Context, r *admin.ArriveRequest) (*admin.ArriveResponse, error) {
+func (s *peerServer) Arrive(ctx context.Context, r *admin.ArriveRequest) (*admin.ArriveResponse, error) {
 	return s.joins.Arrive(ctx, r)
 }
 
 // Identify exchanges incarnations with another member.
-func (s peerServer) Identify(ctx context.Context, r *admin.IdentifyRequest) (*admin.IdentifyResponse, error) {
+func (s *peerServer) Identify(ctx context.Context, r *admin.IdentifyRequest) (*admin.IdentifyResponse, error) {
 	return s.exchange.Identify(ctx, r)
 }
 
 // Dismiss informs this member that the cluster has removed it.
-func (s peerServer) Dismiss(ctx context.Context, r *admin.DismissRequest) (*admin.DismissResponse, error) {
+func (s *peerServer) Dismiss(ctx context.Context, r *admin.DismissRequest) (*admin.DismissResponse, error) {
 	from, err := peer.MemberOf(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if now := s.node.Status(); now.Leader != from || now.Replaying {
+	if now := s.view.Node.Status(); now.Leader != from || now.Replaying {
 		r.Receipt = nil // this member may have another history
 	}
-	s.onRemoved(r.Receipt, false) // the leader does not call a silent member
+	s.removal.begin(r.Receipt, false) // the leader does not call a silent member
 	return new(admin.DismissResponse), nil
-}
-
-func (m *member) onRemoved(receipt []byte, exchanged bool) {
-	switch {
-	case m.faults.ignoreRemoval:
-	case exchanged:
-		m.departure.BeginAsExchanged()
-	default:
-		m.departure.Begin(receipt)
-	}
 }
 
 // clusterKeyTimeout bounds the request for a cluster key to one member.
@@ -142,20 +147,20 @@ func fetchKey(ctx context.Context, v cluster.View, r pki.ClusterKeyRequest) ([]b
 
 // ClusterKey gives the cluster key to a member. It checks the membership with a
 // linearizable read, so that a removed member gets no key.
-func (s peerServer) ClusterKey(ctx context.Context, r *admin.ClusterKeyRequest) (*admin.ClusterKeyResponse, error) {
+func (s *peerServer) ClusterKey(ctx context.Context, r *admin.ClusterKeyRequest) (*admin.ClusterKeyResponse, error) {
 	id, err := peer.MemberOf(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if err := s.node.AwaitReadIndex(ctx); err != nil {
+	if err := s.view.Node.AwaitReadIndex(ctx); err != nil {
 		return nil, status.Errorf(codes.Unavailable,
 			"cannot check whether member %s may have the cluster key: %v", hexid.Padded(id), err)
 	}
-	if _, listed := cluster.FindMember(s.node.Members(), id); !listed || s.machine.Removed(id) {
-		s.Log.Warn("cluster key requested by a non-member", "member", hexid.Padded(id))
+	if _, listed := cluster.FindMember(s.view.Node.Members(), id); !listed || s.view.Machine.Removed(id) {
+		s.process.Log.Warn("cluster key requested by a non-member", "member", hexid.Padded(id))
 		return nil, status.Errorf(codes.PermissionDenied, "%s is not a member of the cluster", hexid.Padded(id))
 	}
-	sealed, err := s.pki.ShareClusterKey(ctx, id, pki.ClusterKeyRequest{Want: r.Want, Have: r.Have})
+	sealed, err := s.authority.ShareClusterKey(ctx, id, pki.ClusterKeyRequest{Want: r.Want, Have: r.Have})
 	if err != nil {
 		return nil, status.Error(codes.FailedPrecondition, err.Error())
 	}
@@ -163,6 +168,6 @@ func (s peerServer) ClusterKey(ctx context.Context, r *admin.ClusterKeyRequest) 
 }
 
 // Status returns this member's status to another member.
-func (s peerServer) Status(_ context.Context, r *admin.StatusRequest) (*admin.StatusResponse, error) {
-	return s.adminServer.OwnStatus(r.Metrics)
+func (s *peerServer) Status(_ context.Context, r *admin.StatusRequest) (*admin.StatusResponse, error) {
+	return s.status.OwnStatus(r.Metrics)
 }

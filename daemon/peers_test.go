@@ -28,7 +28,7 @@ import (
 
 // connect opens an unused connection between two members.
 func (m *testMember) connect(to *testMember) (net.Conn, error) {
-	return m.member().peers.Dial(testContext(m.t), to.d.process.Dir.MemberID(), to.d.process.Listeners.PeerAddress())
+	return m.member().consensus.peers.Dial(testContext(m.t), to.d.process.Dir.MemberID(), to.d.process.Listeners.PeerAddress())
 }
 
 // A removed member may not know of its removal, or ignore it. The others close
@@ -70,7 +70,7 @@ func TestMemberRemoval_ClosesConnections(t *testing.T) {
 				t.Errorf("%s accepts its connection: %d bytes, %v", other.d.process.Config().Name, n, err)
 			}
 		}
-		_, err := target.member().peers.Call(testContext(t), other.d.process.Dir.MemberID(), other.d.process.Listeners.PeerAddress(), nil)
+		_, err := target.member().consensus.peers.Call(testContext(t), other.d.process.Dir.MemberID(), other.d.process.Listeners.PeerAddress(), nil)
 		if !errors.Is(err, raft.ErrUnreachable) {
 			t.Errorf("%s accepts its call: %v", other.d.process.Config().Name, err)
 		}
@@ -126,7 +126,7 @@ func TestPeerListener_AcceptsOnlyItsProtocols(t *testing.T) {
 		"another protocol":                   {[]string{"http/1.1"}, tls.VersionTLS13, "reset|EOF"},
 		"raft's messages in another version": {[]string{"cleat-raft/0"}, tls.VersionTLS13, "no application protocol"},
 	} {
-		config := two.member().pki.PeerDialTLS(one.d.process.Dir.MemberID())
+		config := two.member().certificates.authority.PeerDialTLS(one.d.process.Dir.MemberID())
 		config.NextProtos, config.MinVersion, config.MaxVersion = c.protocols, tls.VersionTLS12, c.newest
 		switch err := dialTLS(t, one.d.process.Listeners.PeerAddress(), config); {
 		case c.want == "" && err != nil:
@@ -195,11 +195,13 @@ func TestMemberRemoval_LearnedFromTheLastMember(t *testing.T) {
 // removal. Clients try another member only after Unavailable.
 func TestMemberRemoval_MakesWritesUnavailable(t *testing.T) {
 	members := startThreeWith(t, func(o *Options) { o.faults.ignoreRemoval = true })
-	follower := slices.IndexFunc(members, func(m *testMember) bool { return m.member().node.Status().Leader != m.d.process.Dir.MemberID() })
+	follower := slices.IndexFunc(members, func(m *testMember) bool {
+		return m.member().consensus.node.Status().Leader != m.d.process.Dir.MemberID()
+	})
 	target, other := members[follower], members[(follower+1)%len(members)]
 	client := pb.NewKVClient(target.grpcConn())
 	must(t, target.put("k", 1))
-	must(t, other.member().node.Remove(testContext(t), target.d.process.Dir.MemberID()))
+	must(t, other.member().consensus.node.Remove(testContext(t), target.d.process.Dir.MemberID()))
 	if _, err := client.Put(testContext(t), &pb.PutRequest{Key: []byte("k")}); status.Code(err) != codes.Unavailable {
 		t.Errorf("a write at the removed member: %v; want Unavailable", err)
 	}

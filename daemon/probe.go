@@ -5,9 +5,9 @@ package daemon
 import (
 	"time"
 
+	"github.com/cleatd/cleat/internal/state"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
-	"github.com/cleatd/cleat/state"
 )
 
 // Steps are constants of a member that the simulator changes. Zero keeps one.

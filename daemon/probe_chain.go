@@ -8,9 +8,9 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/cleatd/cleat/backup/archive"
-	"github.com/cleatd/cleat/daemon/internal/chain"
-	"github.com/cleatd/cleat/state"
+	"github.com/cleatd/cleat/internal/backup/archive"
+	"github.com/cleatd/cleat/internal/backup/chain"
+	"github.com/cleatd/cleat/internal/state"
 )
 
 // ProbedChain is what the simulator sees of a continuous backup. It has none of the types of

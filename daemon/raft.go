@@ -10,111 +10,147 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cleatd/cleat/api"
-	"github.com/cleatd/cleat/daemon/internal/cluster"
-	"github.com/cleatd/cleat/daemon/internal/datadir"
-	"github.com/cleatd/cleat/daemon/internal/incarnation"
-	"github.com/cleatd/cleat/daemon/internal/membership"
-	"github.com/cleatd/cleat/daemon/internal/process"
-	"github.com/cleatd/cleat/daemon/internal/repair/standin"
-	"github.com/cleatd/cleat/daemon/replica"
+	"github.com/cleatd/cleat/daemon/cluster"
+	"github.com/cleatd/cleat/daemon/datadir"
+	"github.com/cleatd/cleat/daemon/fence"
+	"github.com/cleatd/cleat/daemon/lifecycle"
+	"github.com/cleatd/cleat/daemon/membership"
+	"github.com/cleatd/cleat/daemon/process"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/backoff"
-	"github.com/cleatd/cleat/peer"
+	"github.com/cleatd/cleat/internal/peer"
+	"github.com/cleatd/cleat/internal/state"
 	"github.com/cleatd/cleat/raft"
-	"github.com/cleatd/cleat/state"
 )
 
-func (m *member) openRaft() error {
-	c := m.RaftConfig()
-	c.Bootstrap = m.machine.AppliedIndex() == 0 && m.Dir.Joined() == nil
-	c.ElectionTimeout, c.Registerer = m.Config().ElectionTimeout, m.Registry
-	c.HandleRequest, c.DigestAt = m.handleRequest, m.machine.DigestAt
-	c.Removed = func() { m.onRemoved(nil, membership.WasExchanged(m.machine, m.Dir.MemberID())) }
-	c.Fatal = func(err error) { m.Fail(noteDivergence(m.Dir, err, m.Log)) }
-	m.incarnations = incarnation.NewTable(m.Listeners.PeerAddress())
-	m.departure = membership.NewDeparture(m.Dir, m.machine, m.Settings, m.stopAfterRemoval, m.Log)
-	c.MayVote = m.incarnations.MayVote()
-	if m.Dir.Joined() != nil {
-		machine, self := m.machine, m.Dir.MemberID()
-		c.CaughtUp = func() bool { return machine.KnowsMember(self) }
+// consensus is a member's raft node, with its transport and what decides whether it may vote.
+type consensus struct {
+	tasks   *tasks
+	state   lifecycle.State
+	storage *storage
+
+	incarnations *fence.Incarnations
+	removal      *removal
+
+	// open sets these.
+	peers *peer.Transport // nil: no peer listener
+	node  *raft.Node
+}
+
+// requestHandler handles a request that a member has sent through raft.
+type requestHandler func(ctx context.Context, from uint64, request []byte) ([]byte, error)
+
+func newConsensus(t *tasks, state lifecycle.State, s *storage) *consensus {
+	return &consensus{
+		tasks:        t,
+		state:        state,
+		storage:      s,
+		incarnations: fence.NewIncarnations(t.Listeners.PeerAddress()),
+		removal:      newRemoval(t.Process, s.machine, t.faults.ignoreRemoval),
 	}
-	if address := m.Listeners.PeerAddress(); address != "" && m.state.Replicates() {
-		m.peers = peer.New(m.Log, m.Registry)
-		c.Network, c.Address = m.peers, address
+}
+
+// open opens the log, which then replays into the state machine. The caller must shut down
+// the node unless it is nil, also after an error.
+func (c *consensus) open(handler *late[requestHandler]) (err error) {
+	config, machine := c.nodeConfig(handler), c.storage.machine
+	if address := c.tasks.Listeners.PeerAddress(); address != "" && c.state.Replicates() {
+		c.peers = peer.New(c.tasks.Log, c.tasks.Registry)
+		config.Network, config.Address = c.peers, address
 	}
-	if m.faults.raft != nil {
-		m.faults.raft(&c)
+	if c.tasks.faults.raft != nil {
+		c.tasks.faults.raft(&config)
 	}
-	var err error
-	switch machine := (replica.Machine{Machine: m.machine}); {
-	case m.state.Salvages():
-		m.node, err = m.openRaftForSalvage(c)
-	case m.probe != nil:
-		m.node, err = m.probe.OpenRaft(c, machine, m.machine)
+	switch {
+	case c.state.Salvages():
+		c.node, err = c.storage.openRaftForSalvage(config, c.tasks.closeTimeout)
+	case c.tasks.probe != nil:
+		c.node, err = c.tasks.probe.OpenRaft(config, cluster.Machine{Machine: machine}, machine)
 	default:
-		m.node, err = raft.Open(c, machine)
+		c.node, err = raft.Open(config, cluster.Machine{Machine: machine})
 	}
 	if errors.Is(err, raft.ErrRecovering) {
-		return m.Advisor().ToFinishRecovery(err,
+		return c.advisor().ToFinishRecovery(err,
 			"remove this member there, and run cleatd join with the arguments that cleatctl invite prints")
 	}
 	if err != nil {
-		return m.Advisor().OnDataDir(err)
+		return c.advisor().OnDataDir(err)
 	}
-	end, err := m.node.LogEnd()
-	if err != nil && !m.state.Salvages() { // a salvage has applied all that it will
-		return m.Advisor().OnDataDir(err)
+	end, err := c.node.LogEnd()
+	if err != nil && !c.state.Salvages() { // a salvage has applied all that it will
+		return c.advisor().OnDataDir(err)
 	}
-	machine := m.machine
-	err = m.UnlessFatal(func() error { // the replay holds the machine's lock, forever if the store fails
+	err = c.tasks.UnlessFatal(func() error { // the replay holds the machine's lock, forever if the store fails
 		machine.ForgetLogins(end.Term, end.Index)
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	m.incarnations.StartAt(m.node.Status())
-	m.assemble()
-	if err := m.Dir.NoteStart(); err != nil && !datadir.IsDiskFull(err) {
-		return err
-	}
-	m.corruption, err = m.Dir.ResumeDespiteRepair() // before this member connects to others
-	if err != nil {
-		return err
-	}
-	return m.checkSuperseded()
+	c.incarnations.StartAt(c.node.Status())
+	return nil
 }
 
-// stopAfterRemoval stops the removed member. It restarts one that has asked for its repair, or was exchanged.
-func (m *member) stopAfterRemoval(err error) {
-	m.departed.Do(func() {
-		// Unlike the note of the removal, the token is on disk by now.
-		repair, _ := m.Dir.ReadRepair()
-		removal, _ := m.Dir.ReadRemoval()
+func (c *consensus) nodeConfig(handler *late[requestHandler]) raft.Config {
+	t, machine, self := c.tasks, c.storage.machine, c.tasks.Dir.MemberID()
+	config := t.RaftConfig()
+	config.Bootstrap = machine.AppliedIndex() == 0 && t.Dir.Joined() == nil
+	config.ElectionTimeout = t.Config().ElectionTimeout
+	config.Registerer = t.Registry
+	config.DigestAt = machine.DigestAt
+	config.MayVote = c.incarnations.MayVote()
+	config.HandleRequest = func(ctx context.Context, from uint64, request []byte) ([]byte, error) {
+		handle := handler.get()
+		return handle(ctx, from, request)
+	}
+	config.Removed = func() { c.removal.begin(nil, membership.WasExchanged(machine, t.Dir.MemberID())) }
+	config.Fatal = func(err error) { t.Fail(noteDivergence(t.Dir, err, t.Log)) }
+	if t.Dir.Joined() != nil {
+		config.CaughtUp = func() bool { return machine.KnowsMember(self) }
+	}
+	return config
+}
+
+// view returns the cluster as this member sees it. The node must be open.
+func (c *consensus) view() cluster.View {
+	return cluster.View{
+		ClusterID: c.tasks.Dir.ClusterID(),
+		Self:      c.tasks.Dir.MemberID(),
+		State:     c.state,
+		Node:      c.node,
+		Machine:   c.storage.machine,
+		Store:     c.storage.store,
+		Peers:     c.peers,
+	}
+}
+
+// advisor returns the advisor of the process, which with an open node also knows whether the member has peers.
+func (c *consensus) advisor() process.Advisor {
+	a := c.tasks.Advisor()
+	a.Standing = func() process.Standing {
 		switch {
-		case repair.Token != "":
-			m.RequestRestart(process.Restart{Reason: standin.RestartReason, Prepare: process.NoChange})
-		case removal != nil && removal.Exchanged:
-			m.RequestRestart(process.Rejoin())
-		default:
-			m.Fail(err)
+		case c.node == nil:
+			return c.tasks.Standing()
+		case c.tasks.HasPeers(c.node):
+			return process.StandingInCluster
 		}
-	})
+		return process.StandingAlone
+	}
+	return a
 }
 
-// checkSuperseded refuses to start a superseded member that needs no other one to write.
-func (m *member) checkSuperseded() error {
-	why := m.facts.Superseded
+// checkSuperseded refuses to start a superseded member that could commit writes alone.
+func (c *consensus) checkSuperseded(facts lifecycle.Facts) error {
+	why := facts.Superseded
 	if why == "" {
 		return nil
 	}
-	if !m.view.HasOtherVoters() && !m.facts.Yielded {
+	if !c.view().HasOtherVoters() && !facts.Yielded {
 		return settings.Refusef("data directory %s: %s. "+
 			"This member is the only voter and does not start, so join it with cleatd join instead",
-			m.Dir.Path(), why)
+			c.tasks.Dir.Path(), why)
 	}
-	m.Log.Error(why)
+	c.tasks.Log.Error(why)
 	return nil
 }
 
@@ -137,55 +173,45 @@ func noteDivergence(dir *datadir.Dir, err error, log *slog.Logger) error {
 	return settings.Refusef("data directory %s: %w", dir.Path(), err)
 }
 
-// handleRequest handles a request of another member, or of this one.
-func (m *member) handleRequest(ctx context.Context, _ uint64, request []byte) ([]byte, error) {
-	if len(request) == 0 {
-		return nil, fmt.Errorf("daemon: empty request from a member")
-	}
-	switch request[0] {
-	case cluster.RequestLease:
-		return api.HandleForwardedLease(ctx, forwardedKeeper{m.keeper.Keeper, m.node}, request[1:])
-	case cluster.RequestRemoval:
-		return m.members.HandleRemoval(ctx, request[1:])
-	case cluster.RequestHash:
-		return m.divergence.Handle(ctx, request[1:])
-	case cluster.RequestRepair:
-		return m.repairs.Handle(ctx, request[1:])
-	}
-	return nil, fmt.Errorf("daemon: unknown request type %d from a member; it may run a newer cleatd", request[0])
-}
-
-// formCluster stores the cluster ID in a new cluster. With other members it does
-// nothing, because they may be down and there may be no leader to wait for.
-func (m *member) formCluster(ctx context.Context) error {
-	if m.HasPeers(m.node) || m.state.Salvages() {
+// formCluster stores the cluster ID in a new cluster, and raises the data format, so that the first
+// request finds the newest one. With other members it does nothing, because they may be down and
+// there may be no leader to wait for.
+func (c *consensus) formCluster(ctx context.Context, members *membership.Service) error {
+	if c.tasks.HasPeers(c.node) || c.state.Salvages() {
 		return nil
 	}
-	ctx, cancel := withApplyTimeout(ctx, m.machine)
+	ctx, cancel := withApplyTimeout(ctx, c.storage.machine)
 	defer cancel()
-	if err := awaitLeader(ctx, m.node); err != nil {
+	if err := awaitLeader(ctx, c.node); err != nil {
 		return err
 	}
-	if cluster, err := m.machine.Cluster(); err != nil || cluster != 0 {
+	storedID, err := c.storage.machine.Cluster()
+	if err != nil {
 		return err
 	}
-	if _, err := cluster.Committed(m.node.Propose(ctx, state.FormCommand(m.Dir.ClusterID()))); err != nil {
+	if storedID != 0 {
+		// A member that has data must serve reads even if it cannot write, as on a full disk.
+		_ = members.AwaitFormat(ctx) // the background tasks log a failure, and try again
+		return nil
+	}
+	form := state.FormCommand(c.tasks.Dir.ClusterID())
+	if _, err := cluster.Committed(c.node.Propose(ctx, form)); err != nil {
 		return err
 	}
-	return m.members.Register(ctx)
+	return members.AwaitFormat(ctx)
 }
 
-// awaitSource makes a cluster that was founded as a second site withhold its empty store. The note stays
-// until the state has that fact, and nobody is served before.
-func (m *member) awaitSource(ctx context.Context) error {
-	_, noted, err := m.Dir.ReadNote(datadir.SecondSiteNote)
-	if !noted || m.state.Salvages() {
+// awaitSource makes a cluster that was founded as a second site withhold its empty store. The note is
+// deleted only when the replicated state records this, and no client is served before then.
+func (c *consensus) awaitSource(ctx context.Context) error {
+	_, noted, err := c.tasks.Dir.ReadNote(datadir.SecondSiteNote)
+	if !noted || c.state.Salvages() {
 		return err
 	}
-	if _, err := cluster.Committed(m.node.Propose(ctx, state.AwaitSourceCommand(true))); err != nil {
+	if _, err := cluster.Committed(c.node.Propose(ctx, state.AwaitSourceCommand(true))); err != nil {
 		return err
 	}
-	return m.Dir.RemoveNote(datadir.SecondSiteNote)
+	return c.tasks.Dir.RemoveNote(datadir.SecondSiteNote)
 }
 
 // withApplyTimeout returns a context that is canceled when nothing has been applied for
@@ -225,8 +251,4 @@ func awaitLeader(ctx context.Context, node *raft.Node) error {
 		case <-retry.C:
 		}
 	}
-}
-
-func (m *member) applyProgress() replica.Progress {
-	return replica.ProgressOf(m.node, m.machine)
 }

@@ -8,11 +8,11 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/cleatd/cleat/daemon/internal/cluster"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/daemon/cluster"
+	"github.com/cleatd/cleat/internal/state"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
-	"github.com/cleatd/cleat/state"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // gatedMachine is a probe whose member applies nothing while gate is locked.
@@ -48,7 +48,7 @@ func TestForwardedKeeper_AppliesWhatIsCommittedFirst(t *testing.T) {
 	must(t, err)
 	const remaining, ok = 2, 0 // the kind of request and its outcome: see api.HandleForwardedLease
 	tellsTTL := func() bool {
-		response, err := m.member().handleRequest(testContext(t), 2, binary.AppendVarint([]byte{cluster.RequestLease, remaining}, int64(granted.ID)))
+		response, err := m.member().services.handleRequest(testContext(t), 2, binary.AppendVarint([]byte{cluster.RequestLease, remaining}, int64(granted.ID)))
 		return err == nil && response[0] == ok
 	}
 	testprocess.Eventually(t, "the TTL is told", func() error { return want(tellsTTL(), true) })

@@ -24,8 +24,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // withShortLog makes members keep only a short log. raft-boltdb truncates it
@@ -39,7 +39,7 @@ func withShortLog(o Options) Options {
 // cutLog writes until the log begins after entry past.
 func (m *testMember) cutLog(past uint64) {
 	m.t.Helper()
-	for i := 0; m.member().node.Status().First <= past+1; i++ {
+	for i := 0; m.member().consensus.node.Status().First <= past+1; i++ {
 		m.mustPut(fmt.Sprint("filler ", i%50), strings.Repeat("x", 1000))
 	}
 }
@@ -81,7 +81,7 @@ func TestCheckpoint_CatchesUpAnAbsentMember(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	last := three.member().node.Status().Last
+	last := three.member().consensus.node.Status().Last
 	if err := three.shutdown(); err != nil {
 		t.Error(err)
 	}

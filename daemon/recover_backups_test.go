@@ -19,17 +19,18 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/backup/archive"
-	"github.com/cleatd/cleat/daemon/internal/datadir"
-	"github.com/cleatd/cleat/internal/testsupport/s3server"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/daemon/datadir"
+	"github.com/cleatd/cleat/daemon/restore"
+	"github.com/cleatd/cleat/internal/backup/archive"
 	"github.com/cleatd/cleat/raft/logstore"
+	"github.com/cleatd/cleat/test/support/s3server"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // recoverWarned returns the warnings of the recovery of a stopped member.
 func recoverWarned(o Options, ignoreNewerBackup bool) (warnings string, err error) {
 	warn := func(text string) { warnings += text + "\n" }
-	_, err = Recover(o, RecoverOptions{IgnoreNewerBackup: ignoreNewerBackup, Warn: warn})
+	_, err = Recover(o, restore.RecoverOptions{IgnoreNewerBackup: ignoreNewerBackup, Warn: warn})
 	return warnings, err
 }
 
@@ -50,7 +51,7 @@ func (m *testMember) save() {
 		return
 	}
 	testprocess.Eventually(m.t, "the chain has all changes", func() error {
-		if s := m.member().backups.ChainStatus(); s.Newest.Revision == 0 || s.Exposure != 0 {
+		if s := m.member().services.backups.ChainStatus(); s.Newest.Revision == 0 || s.Exposure != 0 {
 			return fmt.Errorf("%+v", s)
 		}
 		return nil
@@ -270,7 +271,7 @@ func TestRecover_RefusesBehindADescendant(t *testing.T) {
 		t.Run(fact, func(t *testing.T) {
 			o := withChain(t)
 			target, warning := o.Config.ContinuousBackupTo, "are kept"
-			request := RestoreOptions{File: target}
+			request := restore.Options{File: target}
 			if fact == "may descend from" {
 				id, recipients := newRecipient()
 				o.Config.BackupRecipients, request.Identity = recipients, []byte(id.String())
@@ -321,7 +322,7 @@ func TestRecover_StartsAboveTheBackupsOfOtherClusters(t *testing.T) {
 	o.Config.BackupTo = t.TempDir()
 	other := archive.Backup{Cluster: 7, Time: time.Now().UTC(), Revision: 1 << 55, Encrypted: true}
 	must(t, os.WriteFile(filepath.Join(o.Config.BackupTo, other.Name()), nil, 0o600))
-	if r, err := Recover(o, RecoverOptions{IgnoreNewerBackup: true}); err != nil || r.Revision <= other.Revision {
+	if r, err := Recover(o, restore.RecoverOptions{IgnoreNewerBackup: true}); err != nil || r.Revision <= other.Revision {
 		t.Errorf("%+v, %v", r, err)
 	}
 }

@@ -19,8 +19,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/datadir"
-	"github.com/cleatd/cleat/daemon/internal/recovery"
+	"github.com/cleatd/cleat/daemon/datadir"
+	"github.com/cleatd/cleat/daemon/restore"
 	"github.com/cleatd/cleat/kv"
 )
 
@@ -81,13 +81,13 @@ func withUncommittedDelete(t *testing.T) *testMember {
 		must(t, one.put(fmt.Sprint("k", i), 4<<10))
 	}
 	must(t, two.shutdown())
-	request := &pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("last of the range"), PrevKv: true} // the recovery applies it, and reads the values
-	if _, err := pb.NewKVClient(one.grpcConn()).DeleteRange(testContext(t), request); err == nil {
+	const end = "last of the range"
+	if _, err := pb.NewKVClient(one.grpcConn()).Txn(testContext(t), deleteUnlessEmpty("k", end)); err == nil {
 		t.Fatal("a write succeeded without a quorum")
 	}
 	log, err := os.ReadFile(onlyMatch(t, o.Config.DataDir, "raft", "wal/*.wal"))
 	must(t, err)
-	if !bytes.Contains(log, request.RangeEnd) {
+	if !bytes.Contains(log, []byte(end)) {
 		return nil
 	}
 	return one
@@ -114,7 +114,7 @@ func TestRecover_RunningMemberExitsWithAdviceOnCorruption(t *testing.T) {
 	d := newProcess(o)
 	must(t, d.OpenDataDir())
 	d.Fail(errors.New("an error of the stopped member"))
-	err := recovery.Restart(d, RecoverOptions{}).Prepare()
+	err := restore.RecoveryRestart(d, restore.RecoverOptions{}).Prepare()
 	must(t, d.Dir.Close())
 	if !errors.Is(err, kv.ErrCorruptFile) || !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "cleatd salvage") {
 		t.Errorf("it exited with %v", err)
@@ -129,7 +129,7 @@ func TestRecover_UnfinishedRecoveryOfARemovedMemberRefusesTheStart(t *testing.T)
 	o := options[1]
 	obstacle := filepath.Join(o.Config.DataDir, datadir.RecoveredNote)
 	must(t, os.Mkdir(obstacle, 0o700))
-	if _, err := Recover(o, RecoverOptions{}); err == nil || !exists(filepath.Join(o.Config.DataDir, "raft", "recovering")) {
+	if _, err := Recover(o, restore.RecoverOptions{}); err == nil || !exists(filepath.Join(o.Config.DataDir, "raft", "recovering")) {
 		t.Fatalf("the recovery was not interrupted: %v", err)
 	}
 	must(t, os.Remove(obstacle))
@@ -152,7 +152,7 @@ func TestRecover_RemovedMemberInterruptedAtTheLastStepIsToldToFinish(t *testing.
 	one.remove(two)
 	obstacle := filepath.Join(o.Config.DataDir, "member.json.tmp")
 	must(t, os.Mkdir(obstacle, 0o700))
-	if _, err := Recover(o, RecoverOptions{}); err == nil || !strings.Contains(err.Error(), "member.json") {
+	if _, err := Recover(o, restore.RecoverOptions{}); err == nil || !strings.Contains(err.Error(), "member.json") {
 		t.Fatalf("the recovery was not interrupted at its last step: %v", err)
 	}
 	must(t, os.Remove(obstacle))
@@ -163,7 +163,7 @@ func TestRecover_RemovedMemberInterruptedAtTheLastStepIsToldToFinish(t *testing.
 	if !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "cleatd recover") || strings.Contains(err.Error(), "remove this member") {
 		t.Errorf("open: %v", err)
 	}
-	_, err = Recover(o, RecoverOptions{})
+	_, err = Recover(o, restore.RecoverOptions{})
 	must(t, err)
 	startMember(t, o).checkWorks()
 }
@@ -175,11 +175,11 @@ func TestReadLogEnd_WorksAfterARepeatedRecovery(t *testing.T) {
 	must(t, m.put("k", 10), m.shutdown())
 	obstacle, faulty := filepath.Join(o.Config.DataDir, "raft", "installed"), o
 	faulty.faults.state = duringRecovery(o.Config.DataDir, func(errorfs.Op) error { return os.MkdirAll(obstacle, 0o700) })
-	if _, err := Recover(faulty, RecoverOptions{}); err == nil || !strings.Contains(err.Error(), "rename") {
+	if _, err := Recover(faulty, restore.RecoverOptions{}); err == nil || !strings.Contains(err.Error(), "rename") {
 		t.Fatalf("the recovery was not interrupted after its snapshot: %v", err)
 	}
 	must(t, os.Remove(obstacle))
-	_, err := Recover(o, RecoverOptions{})
+	_, err := Recover(o, restore.RecoverOptions{})
 	must(t, err)
 	if _, err := ReadLogEnd(o); err != nil {
 		t.Errorf("after a successful recovery: %v", err)

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/process"
+	"github.com/cleatd/cleat/daemon/process"
 )
 
 // Yielding to a recovered cluster takes no lock, so it can queue its restart after a

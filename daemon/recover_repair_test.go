@@ -11,15 +11,16 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/doctor"
-	"github.com/cleatd/cleat/daemon/internal/recovery"
+	"github.com/cleatd/cleat/daemon/restore"
 	"github.com/cleatd/cleat/internal/reason"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 func (m *testMember) forceRecovery() error {
@@ -54,7 +55,7 @@ func TestRecover_RefusesWhileACorruptMemberHasANewerLog(t *testing.T) {
 	lagging.goesOn(cluster)
 	c.start(1)
 	lagging.awaitFinding(doctor.Warning, "is corrupt, and waits at "+c.options[1].Config.ListenPeer)
-	if running := lagging.member().detector.Running(); running != 0 {
+	if running := lagging.member().services.detector.Running(); running != 0 {
 		t.Errorf("it counts %d other clusters", running)
 	}
 }
@@ -66,16 +67,16 @@ func TestRecover_RefusesAMemberThatHasNotCaughtUp(t *testing.T) {
 	must(t, second(Join(o, &admin.JoinRequest{Token: by.Token, Address: by.Address}, agree)), one.shutdown())
 
 	two := startMember(t, o)
-	if err := two.forceRecovery(); status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), recovery.IncompleteMember) {
+	if err := two.forceRecovery(); status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), restore.IncompleteMember) {
 		t.Errorf("while it runs: %v", err)
 	}
 	s, err := two.adminClient().Status(testContext(t), &admin.StatusRequest{Members: true})
 	must(t, err, two.shutdown())
 	advisesRecovery := func(f doctor.Finding) bool { return strings.Contains(f.String(), "cleatctl recover") }
-	if found := doctor.Advise(s, s.Time.AsTime()); !s.Raft.Incomplete || slices.ContainsFunc(found, advisesRecovery) {
+	if found := doctor.Advise(s, time.Now()); !s.Raft.Incomplete || slices.ContainsFunc(found, advisesRecovery) {
 		t.Errorf("its status has %v and %v", s.Raft, found)
 	}
-	if _, err := Recover(o, RecoverOptions{}); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), recovery.IncompleteMember) {
+	if _, err := Recover(o, restore.RecoverOptions{}); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), restore.IncompleteMember) {
 		t.Errorf("while it is stopped: %v", err)
 	}
 
@@ -92,7 +93,7 @@ func TestRecover_AcceptsAMemberWhoseLogHasItsAdmission(t *testing.T) {
 			return m
 		},
 		"stopped": func(t *testing.T, o Options) *testMember {
-			must(t, second(Recover(o, RecoverOptions{})))
+			must(t, second(Recover(o, restore.RecoverOptions{})))
 			return startMember(t, o)
 		},
 	} {

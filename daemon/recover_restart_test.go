@@ -11,8 +11,8 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/process"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/daemon/process"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // startWithoutQuorum returns a member that has lost its quorum and whose restarts the test
@@ -71,7 +71,7 @@ func TestRecover_RefusesALockedMember(t *testing.T) {
 	one, two := startMember(t, advertisedOptions(t, "one")), startMember(t, advertisedOptions(t, "two"))
 	two.join(one.invite(&admin.InviteRequest{}))
 	two.awaitVoter()
-	must(t, one.member().pki.Lock(testContext(t), false), two.shutdown())
+	must(t, one.member().certificates.authority.Lock(testContext(t), false), two.shutdown())
 	force := func() error {
 		return second(one.adminClient().Recover(testContext(t), &admin.RecoverRequest{ForceNewCluster: true}))
 	}

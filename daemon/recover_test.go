@@ -25,10 +25,11 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/datadir"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/daemon/datadir"
+	"github.com/cleatd/cleat/daemon/restore"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/raft/logstore"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // goesOn checks that a recovered member is a new cluster with its data, which
@@ -105,12 +106,12 @@ func TestRecover_ClosesTheStoreIfItCannotLoadTheState(t *testing.T) {
 	newer := older
 	newer.newestFormat = newerFormat
 	m := startMember(t, newer)
-	testprocess.Eventually(t, "the format is raised", func() error { return want(m.member().machine.Format(), newerFormat) })
+	testprocess.Eventually(t, "the format is raised", func() error { return want(m.member().storage.machine.Format(), newerFormat) })
 	must(t, m.shutdown())
-	if _, err := Recover(older, RecoverOptions{}); err == nil || !strings.Contains(err.Error(), "this version reads up to") {
+	if _, err := Recover(older, restore.RecoverOptions{}); err == nil || !strings.Contains(err.Error(), "this version reads up to") {
 		t.Fatalf("the recovery by an older version returned %v, want a refusal of the format", err)
 	}
-	if _, err := Recover(newer, RecoverOptions{}); err != nil {
+	if _, err := Recover(newer, restore.RecoverOptions{}); err != nil {
 		t.Errorf("the next recovery failed: %v", err)
 	}
 }
@@ -129,7 +130,7 @@ func TestRecover_StoppedMember(t *testing.T) {
 	if _, err := members[2].client.Get(testContext(t), "k"); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Recover(o, RecoverOptions{}); err == nil || !strings.Contains(err.Error(), "in use") {
+	if _, err := Recover(o, restore.RecoverOptions{}); err == nil || !strings.Contains(err.Error(), "in use") {
 		t.Errorf("recover a member that runs: %v", err)
 	}
 	for _, m := range members {
@@ -140,7 +141,7 @@ func TestRecover_StoppedMember(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r, err := Recover(o, RecoverOptions{})
+	r, err := Recover(o, restore.RecoverOptions{})
 	if err != nil || len(r.Removed) != 2 || r.Revision < 2 {
 		t.Fatalf("recover: %+v, %v", r, err)
 	}
@@ -153,7 +154,7 @@ func TestRecover_StoppedMember(t *testing.T) {
 	if _, err := Open(t.Context(), o); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "cleatd recover") {
 		t.Errorf("open: %v", err)
 	}
-	again, err := Recover(o, RecoverOptions{})
+	again, err := Recover(o, restore.RecoverOptions{})
 	if err != nil || again.Cluster != r.Cluster || len(again.Removed) != 0 {
 		t.Errorf("recover again: %+v, %v", again, err)
 	}
@@ -173,7 +174,7 @@ func TestRecover_StoppedMember(t *testing.T) {
 
 func TestRecover_RefusesAnEmptyDirectory(t *testing.T) {
 	o := testOptions(t, shortDir(t))
-	if _, err := Recover(o, RecoverOptions{}); !errors.Is(err, ErrConfig) {
+	if _, err := Recover(o, restore.RecoverOptions{}); !errors.Is(err, ErrConfig) {
 		t.Errorf("recover: %v", err)
 	}
 	if _, err := os.Stat(o.Config.DataDir); err == nil {
@@ -189,7 +190,7 @@ func TestRecover_DiskFault(t *testing.T) {
 			t.Fatal(err)
 		}
 		o.faults.state = failingFS(file, syscall.ENOSPC)
-		if _, err := Recover(o, RecoverOptions{}); err == nil || !strings.Contains(err.Error(), "free space on the disk") {
+		if _, err := Recover(o, restore.RecoverOptions{}); err == nil || !strings.Contains(err.Error(), "free space on the disk") {
 			t.Errorf("%s: %v", file, err)
 		}
 	}
@@ -204,14 +205,14 @@ func TestRecover_UnfinishedRecoveryRefusesTheStart(t *testing.T) {
 		t.Fatal(err)
 	}
 	o.faults.state = failingFS(".sst", syscall.ENOSPC)
-	if _, err := Recover(o, RecoverOptions{}); err == nil {
+	if _, err := Recover(o, restore.RecoverOptions{}); err == nil {
 		t.Fatal("the recovery did not fail")
 	}
 	o = copyOptions(t, o) // the failed store keeps its lock
 	if _, err := Open(t.Context(), o); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "cleatd recover --force-new-cluster") {
 		t.Fatalf("open: %v", err)
 	}
-	if _, err := Recover(o, RecoverOptions{}); err != nil {
+	if _, err := Recover(o, restore.RecoverOptions{}); err != nil {
 		t.Fatal(err)
 	}
 	startMember(t, o).goesOn(cluster)
@@ -237,14 +238,14 @@ func TestRecover_NotesTheOldMembersBeforeItForgetsThem(t *testing.T) {
 		}
 		return nil
 	}))
-	if _, err := Recover(o, RecoverOptions{}); err == nil {
+	if _, err := Recover(o, restore.RecoverOptions{}); err == nil {
 		t.Fatal("the recovery was not interrupted")
 	}
 	o.faults.state = nil
 	if err := os.Remove(obstacle); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Recover(o, RecoverOptions{}); err != nil {
+	if _, err := Recover(o, restore.RecoverOptions{}); err != nil {
 		t.Fatal(err)
 	}
 	if r, err := dir.ReadRecovery(); err != nil || r.WasRemoved || !slices.Contains(r.Addresses, address) {

@@ -14,13 +14,13 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/cluster"
-	"github.com/cleatd/cleat/daemon/internal/membership"
+	"github.com/cleatd/cleat/daemon/cluster"
+	"github.com/cleatd/cleat/daemon/membership"
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
-	"github.com/cleatd/cleat/internal/testsupport/unraced"
+	"github.com/cleatd/cleat/internal/state"
 	"github.com/cleatd/cleat/raft"
-	"github.com/cleatd/cleat/state"
+	"github.com/cleatd/cleat/test/support/testprocess"
+	"github.com/cleatd/cleat/test/support/unraced"
 )
 
 // startMovable starts three members whose addresses the test will change.
@@ -29,7 +29,7 @@ func startMovable(t *testing.T, format uint32) []*testMember {
 	unraced.Skip(t, "a harmless data race in hraft, see TestMemberUpdate_ChangesTheAddress")
 	members := startThreeWith(t, func(o *Options) { o.newestFormat = format })
 	for _, m := range members {
-		m.awaitStatus(func(*admin.StatusResponse) error { return want(m.member().machine.Format(), format) })
+		m.awaitStatus(func(*admin.StatusResponse) error { return want(m.member().storage.machine.Format(), format) })
 	}
 	return members
 }
@@ -59,9 +59,9 @@ func awaitRegistered(t *testing.T, members ...*testMember) {
 	members[0].awaitStatus(func(*admin.StatusResponse) error {
 		for _, at := range members {
 			for _, m := range members {
-				own := m.member().members.OwnRecord()
-				record, _ := at.member().machine.Member(own.ID)
-				s, _ := cluster.FindMember(at.member().node.Members(), own.ID)
+				own := m.member().services.members.OwnRecord()
+				record, _ := at.member().storage.machine.Member(own.ID)
+				s, _ := cluster.FindMember(at.member().consensus.node.Members(), own.ID)
 				if !slices.Equal(record.PeerURLs, own.PeerURLs) || !slices.Equal(record.ClientURLs, own.ClientURLs) || s.Address != m.d.process.Listeners.PeerAddress() {
 					return fmt.Errorf("%s has %+v at %s, want %+v", at.d.process.Config().Name, record, s.Address, own)
 				}
@@ -72,29 +72,26 @@ func awaitRegistered(t *testing.T, members ...*testMember) {
 }
 
 func TestRegistry_TwoMembersSwapAddresses(t *testing.T) {
-	for _, format := range []uint32{state.ClaimFormat - 1, state.Format} {
-		t.Run(fmt.Sprint("format ", format), func(t *testing.T) {
-			members := startMovable(t, format)
-			o := stopForMove(t, members[1:]...)
-			o[0].newestFormat, o[1].newestFormat = format, format
-			two, three := startMember(t, withAddressesOf(o[0], o[1])), startMember(t, withAddressesOf(o[1], o[0]))
-			awaitRegistered(t, members[0], two, three)
-			stopForMove(t, members[0])
-			two.awaitWrite()
-		})
-	}
+	members := startMovable(t, state.Format)
+	o := stopForMove(t, members[1:]...)
+	two, three := startMember(t, withAddressesOf(o[0], o[1])), startMember(t, withAddressesOf(o[1], o[0]))
+	awaitRegistered(t, members[0], two, three)
+	stopForMove(t, members[0])
+	two.awaitWrite()
 }
 
 // The members are upgraded at the same time, and cannot register their format before
 // one of them has given up its address.
 func TestRegistry_AllMembersRotateAddresses(t *testing.T) {
-	o := stopForMove(t, startMovable(t, state.ClaimFormat-1)...)
+	o := stopForMove(t, startMovable(t, state.MinFormat-1)...)
 	var members []*testMember
 	for i := range o {
 		members = append(members, startMember(t, withAddressesOf(o[i], o[(i+1)%len(o)])))
 	}
 	awaitRegistered(t, members...)
-	members[0].awaitStatus(func(*admin.StatusResponse) error { return want(members[0].member().machine.Format(), state.Format) })
+	members[0].awaitStatus(func(*admin.StatusResponse) error {
+		return want(members[0].member().storage.machine.Format(), state.Format)
+	})
 }
 
 // Only one member gets the new addresses, by a reload. A member of another cluster is
@@ -104,7 +101,7 @@ func TestRegistry_AllAddressesChange(t *testing.T) {
 	stranger := startMember(t, advertisedOptions(t, "stranger"))
 	join := []string{stranger.d.process.Listeners.PeerAddress()}
 	for i := range o {
-		o[i].Config.ListenPeer = testprocess.FreeAddress(t, 24_000)
+		o[i].Config.ListenPeer = testprocess.FreeAddress(t)
 		join = append(join, o[i].Config.ListenPeer)
 	}
 	one, two, three := beginReloading(t, o[0]), startMember(t, o[1]), startMember(t, o[2])
@@ -156,7 +153,7 @@ func TestMemberUpdate_DisplacesAnotherMemberOnlyWhereThisOneRuns(t *testing.T) {
 		t.Fatal(err)
 	}
 	four.awaitStatus(func(*admin.StatusResponse) error {
-		if record, _ := four.member().machine.Member(id); !slices.Equal(record.PeerURLs, urls) {
+		if record, _ := four.member().storage.machine.Member(id); !slices.Equal(record.PeerURLs, urls) {
 			return fmt.Errorf("it has the record %+v", record)
 		}
 		return nil
@@ -166,10 +163,10 @@ func TestMemberUpdate_DisplacesAnotherMemberOnlyWhereThisOneRuns(t *testing.T) {
 // A copy of the member has run for a moment, and has registered its own addresses.
 func TestRegistry_MemberRestoresItsRecord(t *testing.T) {
 	m := startMember(t, advertisedOptions(t, "one"))
-	m.awaitStatus(func(*admin.StatusResponse) error { return want(m.member().machine.Format(), state.Format) })
-	record := m.member().members.OwnRecord()
+	m.awaitStatus(func(*admin.StatusResponse) error { return want(m.member().storage.machine.Format(), state.Format) })
+	record := m.member().services.members.OwnRecord()
 	record.PeerURLs, record.ClientURLs = []string{"https://127.0.0.1:1"}, []string{"https://127.0.0.1:2"}
-	if _, err := cluster.Committed(m.member().node.Propose(testContext(t), state.MemberSetCommand(cluster.Root, record))); err != nil {
+	if _, err := cluster.Committed(m.member().consensus.node.Propose(testContext(t), state.MemberSetCommand(cluster.Root, record))); err != nil {
 		t.Fatal(err)
 	}
 	awaitRegistered(t, m)
@@ -180,10 +177,10 @@ func TestRegistry_RemovedMemberLeavesRaftsConfiguration(t *testing.T) {
 	one, id := members[0], members[2].d.process.Dir.MemberID()
 	must(t, members[2].shutdown())
 	one.awaitWrite()
-	_, err := cluster.Committed(one.member().node.Propose(testContext(t), state.MemberRemoveCommand(cluster.Root, id)))
+	_, err := cluster.Committed(one.member().consensus.node.Propose(testContext(t), state.MemberRemoveCommand(cluster.Root, id)))
 	must(t, err)
 	one.awaitStatus(func(*admin.StatusResponse) error {
-		return want(slices.Contains(one.member().view.MemberIDs(), id), false)
+		return want(slices.Contains(one.member().view.get().MemberIDs(), id), false)
 	})
 }
 
@@ -196,7 +193,7 @@ func TestMemberUpdate_RefusesAnotherSpellingOfATakenURL(t *testing.T) {
 	if _, err := one.client.MemberUpdate(testContext(t), id, taken); !errors.Is(err, rpctypes.ErrPeerURLExist) {
 		t.Errorf("got %v, want %v", err, rpctypes.ErrPeerURLExist)
 	}
-	if record, _ := one.member().machine.Member(id); slices.Equal(record.PeerURLs, taken) {
+	if record, _ := one.member().storage.machine.Member(id); slices.Equal(record.PeerURLs, taken) {
 		t.Errorf("the refused update has changed the record to %v", record.PeerURLs)
 	}
 }

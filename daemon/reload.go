@@ -5,12 +5,10 @@ package daemon
 import (
 	"cmp"
 	"fmt"
-	"runtime/debug"
 
-	"github.com/cleatd/cleat/daemon/internal/diagnosis"
-	"github.com/cleatd/cleat/daemon/internal/listen"
-	"github.com/cleatd/cleat/daemon/internal/memory"
-	"github.com/cleatd/cleat/daemon/internal/process"
+	"github.com/cleatd/cleat/daemon/cluster"
+	"github.com/cleatd/cleat/daemon/listen"
+	"github.com/cleatd/cleat/daemon/process"
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
@@ -28,7 +26,7 @@ func (d *Daemon) reload() process.ReloadResult {
 	d.process.Systemd.Reloading("reloading")
 	r := d.reloadSettings()
 	if r.Err != nil {
-		text := diagnosis.OneLine(r.Err)
+		text := process.OneLine(r.Err)
 		d.process.NoteReloadFailure(text)
 		d.process.Log.Error("configuration reload failed; the previous configuration stays active", "cause", text)
 	} else {
@@ -58,17 +56,30 @@ func (d *Daemon) reloadSettings() process.ReloadResult {
 	return d.role.reload(next)
 }
 
-func (m *member) reload(next settings.Config) process.ReloadResult {
-	if err := m.checkFixedSettings(&next); err != nil {
+// reloader applies changed settings to the parts of a member that serves.
+type reloader struct {
+	tasks        *tasks
+	view         cluster.View
+	storage      *storage
+	certificates *certificates
+	frontend     *frontend
+}
+
+func newReloader(t *tasks, v cluster.View, s *storage, c *certificates, f *frontend) *reloader {
+	return &reloader{tasks: t, view: v, storage: s, certificates: c, frontend: f}
+}
+
+func (r *reloader) reload(next settings.Config) process.ReloadResult {
+	if err := r.checkFixedSettings(&next); err != nil {
 		return process.ReloadResult{Err: err}
 	}
-	if err := cmp.Or(checkOutsideFiles(m.Config(), &next)...); err != nil {
+	if err := cmp.Or(checkOutsideFiles(r.tasks.Config(), &next)...); err != nil {
 		return process.ReloadResult{Err: err}
 	}
 	// A peer listener can only be added or removed by a restart, because raft's network is
 	// fixed when the node opens.
-	needsRestart := (m.peers == nil) != (next.PeerAddress(m.AdvertisedWith(&next)) == "")
-	r := separatePending(m.Config(), &next, func(s settings.Setting) settings.TakesEffect {
+	needsRestart := (r.view.Peers == nil) != (next.PeerAddress(r.tasks.AdvertisedWith(&next)) == "")
+	result := separatePending(r.tasks.Config(), &next, func(s settings.Setting) settings.TakesEffect {
 		if needsRestart && (s.Name == "advertise" || s.Name == "listen-peer") {
 			return settings.OnRestart
 		}
@@ -77,46 +88,46 @@ func (m *member) reload(next settings.Config) process.ReloadResult {
 	if err := next.Validate(); err != nil {
 		return process.ReloadResult{Err: err}
 	}
-	advertised := m.AdvertisedWith(&next)
-	moves, err := m.Listeners.OpenMoved(listen.MemberAddresses(&next, advertised))
+	advertised := r.tasks.AdvertisedWith(&next)
+	moves, err := r.tasks.Listeners.OpenMoved(listen.MemberAddresses(&next, advertised))
 	if err != nil {
 		return process.ReloadResult{Err: err}
 	}
-	accesses, err := openAccessLog(&next, m.Log)
+	accesses, err := openAccessLog(&next, r.tasks.Log)
 	if err != nil {
 		listen.AbortMoves(moves)
 		return process.ReloadResult{Err: err}
 	}
-	hosts := next.CertificateHosts(m.Listeners.CertificateHost(&next, advertised))
-	install, err := m.pki.PrepareReload(hosts, next.CertTTL)
+	hosts := next.CertificateHosts(r.tasks.Listeners.CertificateHost(&next, advertised))
+	install, err := r.certificates.authority.PrepareReload(hosts, next.CertTTL)
 	if err != nil {
 		listen.AbortMoves(moves)
 		accesses.Close()
 		return process.ReloadResult{Err: fmt.Errorf("certificates: %w", err)}
 	}
 	install()
-	m.replaceAccessLog(accesses)
-	m.applyConfig(next, moves)
-	r.Changed = append(r.Changed, resolvedChanges(moves)...)
-	if have, want := cachesText(m.caches), cachesText(memory.CachesFor(m.memoryBytes)); have != want {
-		// Pebble cannot resize its memtables.
-		r.Pending = append(r.Pending, process.SettingChange{Name: "memory-bytes", Old: have, New: want})
+	r.frontend.replaceAccessLog(accesses)
+	r.applyConfig(next, moves)
+	result.Changed = append(result.Changed, resolvedChanges(moves)...)
+	have, want := cachesText(r.storage.caches), cachesText(process.CachesFor(r.storage.memoryBytes))
+	if have != want { // Pebble cannot resize its memtables
+		result.Pending = append(result.Pending, process.SettingChange{Name: "memory-bytes", Old: have, New: want})
 	}
-	return r
+	return result
 }
 
-func cachesText(c memory.Caches) string { return fmt.Sprintf("%d MiB for caches", c.Bytes()>>20) }
+func cachesText(c process.Caches) string { return fmt.Sprintf("%d MiB for caches", c.Bytes()>>20) }
 
 // checkFixedSettings refuses settings with which the next start would fail.
-func (m *member) checkFixedSettings(next *settings.Config) error {
+func (r *reloader) checkFixedSettings(next *settings.Config) error {
 	if err := cmp.Or(checkMember(next)...); err != nil {
 		return err
 	}
-	if err := checkClusterToken(next); err != nil && next.ClusterTokenFile != m.Config().ClusterTokenFile {
+	if err := checkClusterToken(next); err != nil && next.ClusterTokenFile != r.tasks.Config().ClusterTokenFile {
 		return err
 	}
-	if next.DataDir == m.Dir.Path() {
-		return m.Dir.CheckRaftLog(next.RaftLog)
+	if next.DataDir == r.tasks.Dir.Path() {
+		return r.tasks.Dir.CheckRaftLog(next.RaftLog)
 	}
 	return nil
 }
@@ -127,7 +138,7 @@ func separatePending(
 	old, next *settings.Config, takesEffect func(settings.Setting) settings.TakesEffect,
 ) (r process.ReloadResult) {
 	for _, s := range settings.All() {
-		if s.Equal(old, next) || s.ReplacedBy() != "" {
+		if s.Equal(old, next) {
 			continue
 		}
 		c := process.SettingChange{Name: s.Name, Old: s.Text(old), New: s.Text(next)}
@@ -143,29 +154,26 @@ func separatePending(
 }
 
 // applyConfig makes a configuration active. It cannot fail.
-func (m *member) applyConfig(next settings.Config, moves []listen.Move) {
-	m.Listeners.CommitMoves(moves)
-	old := m.Config()
-	announce := m.Settings.Replace(next)
-	m.level.Set(next.LogLevel)
-	m.Reserve.Set(next.ReserveBytes)
-	m.quota.SetLimit(next.QuotaBytes)
-	m.machine.Tokens().SetTTL(next.TokenTTL())
-	m.passwords.SetCost(int(next.BcryptCost))
-	m.tracing.SetRate(next.TracingRate)
+func (r *reloader) applyConfig(next settings.Config, moves []listen.Move) {
+	r.tasks.Listeners.CommitMoves(moves)
+	old := r.tasks.Config()
+	announce := r.tasks.Settings.Replace(next)
+	r.tasks.level.Set(next.LogLevel)
+	r.tasks.Reserve.Set(next.ReserveBytes)
+	r.storage.quota.SetLimit(next.QuotaBytes)
+	r.storage.machine.Tokens().SetTTL(next.TokenTTL())
+	r.frontend.passwords.SetCost(int(next.BcryptCost))
+	r.frontend.tracing.SetRate(next.TracingRate)
 	if old.MemoryBytes != next.MemoryBytes {
-		m.memoryBytes = m.MemoryLimit(next.MemoryBytes)
-		if excess := m.caches.Excess(m.memoryBytes); excess > 0 && !m.SharesRuntime() {
-			debug.SetMemoryLimit(m.memoryBytes + excess) // or the collector would thrash until the restart
-		}
+		r.storage.setMemoryLimit(next.MemoryBytes)
 	}
-	m.server.SetLimits(m.limits())
-	m.server.RestrictAdministration(next.Administrators == settings.RootAdministrator)
-	m.port.Configure(process.OutsideConfig(&next))
-	m.ca.SetPolicy(next.ACMEPolicy())
-	m.serveMoves(moves)
-	if address := m.Listeners.PeerAddress(); address != "" && m.peers != nil {
-		m.node.Advertise(address)
+	r.frontend.server.SetLimits(r.frontend.limits())
+	r.frontend.server.RestrictAdministration(next.Administrators == settings.RootAdministrator)
+	r.certificates.port.Configure(process.OutsideConfig(&next))
+	r.frontend.ca.SetPolicy(next.ACMEPolicy())
+	r.tasks.serveMoves(moves)
+	if address := r.tasks.Listeners.PeerAddress(); address != "" && r.view.Peers != nil {
+		r.view.Node.Advertise(address)
 	}
 	announce() // last: it covers all of the above
 }

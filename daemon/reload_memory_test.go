@@ -6,9 +6,9 @@ import (
 	"runtime/debug"
 	"testing"
 
-	"github.com/cleatd/cleat/daemon/internal/memory"
+	"github.com/cleatd/cleat/daemon/api/budget"
+	"github.com/cleatd/cleat/daemon/process"
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/budget"
 )
 
 func TestReload_AsksForARestartIfTheCachesCouldGrow(t *testing.T) {
@@ -29,13 +29,13 @@ func TestReload_AsksForARestartWhileTheCachesExceedTheirShare(t *testing.T) {
 	o := testOptions(t, shortDir(t))
 	o.Config.MemoryBytes = first
 	r := beginReloading(t, o)
-	withCaches := least - budget.Caches(least) + memory.CachesFor(first).Bytes()
+	withCaches := least - budget.Caches(least) + process.CachesFor(first).Bytes()
 	for _, c := range []struct {
 		setting, goLimit int64
 		pending          int
 	}{{8 << 30, 8 << 30, 0}, {least, withCaches, 1}, {least, withCaches, 1}, {first, first, 0}} {
 		got := r.reloadWith(func(next *settings.Config) { next.MemoryBytes = c.setting })
-		if got.Err != nil || len(got.Pending) != c.pending || r.member().limits().MemoryBytes != c.setting {
+		if got.Err != nil || len(got.Pending) != c.pending || r.member().frontend.limits().MemoryBytes != c.setting {
 			t.Errorf("memory-bytes %d: %+v; want it applied, with %d pending changes", c.setting, got, c.pending)
 		}
 		if limit := debug.SetMemoryLimit(-1); limit != c.goLimit {

@@ -24,9 +24,9 @@ import (
 	"golang.org/x/crypto/bcrypt"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/credential"
-	"github.com/cleatd/cleat/daemon/internal/listen"
-	"github.com/cleatd/cleat/daemon/internal/process"
+	"github.com/cleatd/cleat/daemon/credential"
+	"github.com/cleatd/cleat/daemon/listen"
+	"github.com/cleatd/cleat/daemon/process"
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
@@ -91,7 +91,7 @@ var effects = map[string]struct {
 		return errors.New("no notice of progress")
 	}},
 	"join": {"127.0.0.1:1", func(r *reloadableMember) error {
-		return want(strings.Join(r.member().members.SearchAddresses(r.t.Context()), ","), "127.0.0.1:1")
+		return want(strings.Join(r.member().services.members.SearchAddresses(r.t.Context()), ","), "127.0.0.1:1")
 	}},
 	"cluster-token-file": {"DIR/token", func(r *reloadableMember) error {
 		_, err := credential.ClusterToken(r.d.process.Config()) // each machine that asks is checked with it
@@ -99,13 +99,13 @@ var effects = map[string]struct {
 	}},
 	"hash-interval": {"7m", func(r *reloadableMember) error { return want(r.d.process.Config().HashInterval, 7*time.Minute) }}, // and TestRunWithSettings_RestartsTheTask
 	"cert-ttl": {"100h", func(r *reloadableMember) error {
-		certificates := r.member().pki.Certificates()
+		certificates := r.member().certificates.authority.Certificates()
 		leaf := certificates[len(certificates)-1]
 		return want(leaf.NotAfter.Sub(leaf.NotBefore).Round(time.Hour), 100*time.Hour)
 	}},
 	"auth-token-ttl": {"60", func(r *reloadableMember) error { return want(r.d.process.Config().TokenTTL(), time.Minute) }}, // and auth: TestToken_TTLChangesForExistingTokens
 	"bcrypt-cost": {"5", func(r *reloadableMember) error {
-		hash, err := r.member().passwords.Hash(testContext(r.t), "x")
+		hash, err := r.member().frontend.passwords.Hash(testContext(r.t), "x")
 		if err != nil {
 			return err
 		}
@@ -124,10 +124,10 @@ var effects = map[string]struct {
 	}},
 	"memory-bytes": {"17179869184", func(r *reloadableMember) error { return want(debug.SetMemoryLimit(-1), 16<<30) }},
 	"distributed-tracing-sampling-rate": {"7", func(r *reloadableMember) error {
-		return want(r.member().tracing.String(), "TraceIDRatioBased{7e-06}")
+		return want(r.member().frontend.tracing.String(), "TraceIDRatioBased{7e-06}")
 	}},
 	"auto-compaction-mode": {"revision", func(r *reloadableMember) error {
-		_, revisions := r.d.process.Config().Retention() // and package compaction: TestCompactor_TakesTheSettings
+		_, revisions := r.d.process.Config().Retention() // and compaction.go: TestCompactor_TakesTheSettings
 		return want(revisions, 1000000)
 	}},
 	"auto-compaction-retention": {"2h", func(r *reloadableMember) error {
@@ -136,20 +136,20 @@ var effects = map[string]struct {
 	}},
 	"advertise-client": {"db.example:7", func(r *reloadableMember) error {
 		return r.until(func() error {
-			urls := strings.Join(clientEndpoints(r.member().machine), " ")
+			urls := strings.Join(clientEndpoints(r.member().storage.machine), " ")
 			return errors.Join(want(urls, "https://db.example:7"), r.checkCertifiedAs("db.example"))
 		})
 	}},
 	"cert-names":    {"lb.example,10.0.0.9", func(r *reloadableMember) error { return r.checkCertifiedAs("lb.example", "10.0.0.9") }},
 	"listen-client": {"127.0.0.1:0 ", func(r *reloadableMember) error { return nil }}, // TestListeners_MoveToAnOverlappingAddress
 	"repairs-per-day": {"5", func(r *reloadableMember) error {
-		return want(r.d.role.(*member).repairs.Settings.Config().RepairsPerDay, 5)
+		return want(r.d.role.(*member).repairs.get().Settings.Config().RepairsPerDay, 5)
 	}},
 	"voters": {"3", func(r *reloadableMember) error {
-		return want(r.d.role.(*member).members.Settings.Config().Voters, 3)
+		return want(r.d.role.(*member).services.members.Settings.Config().Voters, 3)
 	}},
 	"metrics-users": {"5", func(r *reloadableMember) error {
-		return want(r.d.role.(*member).limits().MetricsUsers, 5) // and api: TestActivity_CountsForTheUserOfAToken
+		return want(r.d.role.(*member).frontend.limits().MetricsUsers, 5) // and api: TestActivity_CountsForTheUserOfAToken
 	}},
 	"acme-names": {"*.example.internal", func(r *reloadableMember) error {
 		return want(len(r.d.process.Config().ACMENames), 1) // and pki/ca: TestACME_IsOffWithoutAllowedNames
@@ -157,8 +157,6 @@ var effects = map[string]struct {
 	"administrators":       {"", nil}, // TestAdministrators_FollowReloads
 	"access-log":           {"", nil}, // TestAccessLog_FollowsReloads
 	"access-log-rules":     {"", nil}, // likewise
-	"audit-log":            {"", nil}, // likewise
-	"audit-log-rules":      {"", nil}, // likewise
 	"acme-allow":           {"127.0.0.0/8", func(r *reloadableMember) error { return want(len(r.d.process.Config().ACMEPolicy().Allow), 1) }},
 	"acme-deny":            {"10.0.0.0/8,10.1.2.3", func(r *reloadableMember) error { return want(len(r.d.process.Config().ACMEPolicy().Deny), 2) }},
 	"listen-ca":            {"", nil}, // TestCAListener_OpenedMovedAndClosedByReload

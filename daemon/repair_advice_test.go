@@ -19,23 +19,23 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/doctor"
-	"github.com/cleatd/cleat/daemon/internal/repair"
+	"github.com/cleatd/cleat/daemon/repair"
 	"github.com/cleatd/cleat/internal/hexid"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/pki"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // An old token may have expired, or name a root that was rotated since.
 func TestRepair_RemovesNoMemberWithAnOldToken(t *testing.T) {
 	c := startRepairCluster(t, func(*Options) {})
 	m := c.members[2].member()
-	id, asked := m.Dir.MemberID(), ledger{c.members[0].member()}
+	id, asked := m.Dir.MemberID(), c.members[0].member().certificates.ledger
 	ask := func(token string) (response repair.Response) {
 		testprocess.Eventually(t, "a verdict", func() error {
 			leader, _ := awaitLeaderOf(c.members)
-			request, _ := json.Marshal(repair.Request{Member: id, Nonce: m.incarnations.ID(), Limit: 2, Time: time.Now(), Token: token})
-			raw, err := leader.member().repairs.Handle(testContext(t), request)
+			request, _ := json.Marshal(repair.Request{Member: id, Nonce: m.consensus.incarnations.ID(), Limit: 2, Time: time.Now(), Token: token})
+			raw, err := leader.member().repairs.get().Handle(testContext(t), request)
 			response = repair.Response{}
 			return errors.Join(err, json.Unmarshal(raw, &response), want(response.Verdict != repair.Wait, true))
 		})
@@ -69,7 +69,7 @@ func TestRepair_NeverRevokesTheRecordedToken(t *testing.T) {
 	c := startRepairCluster(t, func(*Options) {})
 	m := c.members[2].member()
 	ask := func(s *repair.Service) (response repair.Response, _ error) {
-		request, _ := json.Marshal(repair.Request{Member: m.Dir.MemberID(), Nonce: m.incarnations.ID(), Limit: 2, Time: time.Now()})
+		request, _ := json.Marshal(repair.Request{Member: m.Dir.MemberID(), Nonce: m.consensus.incarnations.ID(), Limit: 2, Time: time.Now()})
 		raw, err := s.Handle(testContext(t), request)
 		err = errors.Join(err, json.Unmarshal(raw, &response))
 		return response, err
@@ -77,7 +77,7 @@ func TestRepair_NeverRevokesTheRecordedToken(t *testing.T) {
 	var recorded pki.Token
 	testprocess.Eventually(t, "a token", func() error {
 		leader, _ := awaitLeaderOf(c.members)
-		response, err := ask(leader.member().repairs)
+		response, err := ask(leader.member().repairs.get())
 		if err == nil {
 			recorded, err = pki.ParseToken(response.Token)
 		}
@@ -85,13 +85,13 @@ func TestRepair_NeverRevokesTheRecordedToken(t *testing.T) {
 	})
 	testprocess.Eventually(t, "a replacement that fails halfway", func() error {
 		leader, _ := awaitLeaderOf(c.members)
-		config, refusing := leader.member().repairs.Config, new(refusingLedger)
+		config, refusing := leader.member().repairs.get().Config, new(refusingLedger)
 		config.Ledger, config.Registerer = refusing, prometheus.NewRegistry()
-		_, _ = ask(repair.New(leader.member().view, config))
+		_, _ = ask(repair.New(leader.member().view.get(), config))
 		return want(refusing.asked, true)
 	})
 	testprocess.Eventually(t, "the tokens", func() error {
-		tokens, err := m.pki.Tokens(testContext(t))
+		tokens, err := m.certificates.authority.Tokens(testContext(t))
 		for _, token := range tokens {
 			if token.ID == recorded.ID() && !token.Revoked.IsZero() {
 				t.Error("the recorded token is revoked")
@@ -148,10 +148,10 @@ func TestRepair_TellsTheOnlyVoterToSalvage(t *testing.T) {
 func TestRepair_AsksForAnInvitationAfterARootRotation(t *testing.T) {
 	c := startRepairCluster(t, func(*Options) {})
 	old := c.interrupt()
-	authority := c.members[0].member().pki
+	authority := c.members[0].member().certificates.authority
 	must(t, authority.Rotate(testContext(t), pki.RotateRoot, ""))
 	testprocess.Eventually(t, "the end of the rotation", func() error {
-		return errors.Join(want(authority.RotationStep(), ""), want(c.members[1].member().pki.RotationStep(), ""))
+		return errors.Join(want(authority.RotationStep(), ""), want(c.members[1].member().certificates.authority.RotationStep(), ""))
 	})
 	m := c.start(2)
 	m.awaitWaiting(repair.JoinAgain)

@@ -10,8 +10,8 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/doctor"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/kv"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // One member is down for maintenance, so the quorum needs the corrupt one.
@@ -25,7 +25,7 @@ func TestRepair_FollowsAFindingOfTheComparison(t *testing.T) {
 	testprocess.Eventually(t, "the finding", func() error {
 		leader, _ := awaitLeaderOf(running)
 		leader.newComparison().Compare(testContext(t))
-		return want(errors.Is(c.members[2].member().store.Corruption(), kv.ErrCorruptFile), true)
+		return want(errors.Is(c.members[2].member().storage.store.Corruption(), kv.ErrCorruptFile), true)
 	})
 	c.members[0].awaitFinding(doctor.Fault, "is not repaired yet: the other voters are no healthy majority")
 	if s, err := c.members[2].adminClient().Status(testContext(t), new(admin.StatusRequest)); !s.GetCorrupt() {
@@ -43,11 +43,11 @@ func TestRepair_MovesLeadershipAwayFromAnUnreadableStore(t *testing.T) {
 	flip(t, c.file(2, "state/*.blob"), byteAt(50))
 	m := c.start(2)
 	m.takeLeadership()
-	if _, err := m.member().backups.Snapshot(testContext(t)); !errors.Is(err, kv.ErrUnreadable) {
+	if _, err := m.member().services.backups.Snapshot(testContext(t)); !errors.Is(err, kv.ErrUnreadable) {
 		t.Fatalf("a snapshot fails with %v", err)
 	}
 	testprocess.Eventually(t, "another leader", func() error {
-		leader := m.member().node.Status().Leader
+		leader := m.member().consensus.node.Status().Leader
 		return want(leader != 0 && leader != id, true)
 	})
 	m.mustPut("it", "still serves")

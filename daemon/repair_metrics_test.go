@@ -15,14 +15,14 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
-	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/datadir"
 	"github.com/cleatd/cleat/internal/certificate"
 )
 
 func TestRepair_ServesOnlyMetricsAtTheClientPort(t *testing.T) {
 	outsideCA, unknownCA := startMember(t, advertisedOptions(t, "outside")), startMember(t, advertisedOptions(t, "unknown"))
 	caFile := filepath.Join(t.TempDir(), "ca.crt")
-	write(t, caFile, string(outsideCA.member().pki.Bundle()))
+	write(t, caFile, string(outsideCA.member().certificates.authority.Bundle()))
 	c := startRepairCluster(t, func(o *Options) { o.Config.TrustedCAFiles = []string{caFile} })
 	valid, revoked := c.members[0].issue(), c.members[0].issue()
 	c.members[0].revoke(serialOf(revoked))

@@ -20,11 +20,12 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/doctor"
-	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/datadir"
+	"github.com/cleatd/cleat/daemon/restore"
 	"github.com/cleatd/cleat/internal/hexid"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 const repairKeys, repairSize = 20, 4 << 10
@@ -177,7 +178,7 @@ func TestRepair_ReplacesAMemberWhateverIsCorrupt(t *testing.T) {
 	o := advertisedOptions(t, "restored")
 	key, err := os.ReadFile(c.file(0, "pki/cluster.key"))
 	must(t, err)
-	restored := startMember(t, restoredAt(t, o, RestoreOptions{File: c.members[0].backup(), ClusterKey: key}))
+	restored := startMember(t, restoredAt(t, o, restore.Options{File: c.members[0].backup(), ClusterKey: key}))
 	restored.awaitKeys()
 	if unfinished := restored.metric("cleat_repairs_unfinished"); unfinished != 0 {
 		t.Errorf("a restored cluster has %v unfinished repairs", unfinished)
@@ -225,7 +226,7 @@ func TestRepair_DeletesOnlyWhatTheClusterHas(t *testing.T) {
 }
 
 func TestRepair_WaitsForAHealthyMajority(t *testing.T) {
-	c := startRepairCluster(t, func(o *Options) { o.Config.ListenMetrics = testprocess.FreeAddress(t, 24_000) })
+	c := startRepairCluster(t, func(o *Options) { o.Config.ListenMetrics = testprocess.FreeAddress(t) })
 	old := c.stop(2)
 	c.stop(1)
 	c.corrupt(2)
@@ -271,8 +272,8 @@ func TestRepair_WaitsForAnAlarmAndAWrongClock(t *testing.T) {
 	m := c.members[2].member()
 	testprocess.Eventually(t, "a refusal of the clock", func() error {
 		leader, _ := awaitLeaderOf(c.members)
-		request := fmt.Appendf(nil, `{"member":%d,"nonce":%d,"limit":2,"time":"2001-01-01T00:00:00Z"}`, m.Dir.MemberID(), m.incarnations.ID())
-		response, err := leader.member().repairs.Handle(testContext(t), request)
+		request := fmt.Appendf(nil, `{"member":%d,"nonce":%d,"limit":2,"time":"2001-01-01T00:00:00Z"}`, m.Dir.MemberID(), m.consensus.incarnations.ID())
+		response, err := leader.member().repairs.get().Handle(testContext(t), request)
 		if strings.Contains(string(response), `"invited"`) {
 			t.Fatal("a machine that no member would admit is invited")
 		}
@@ -289,7 +290,7 @@ func TestRepair_WaitsForAnAlarmAndAWrongClock(t *testing.T) {
 
 func TestRepair_GivesALockedMemberNoClusterKey(t *testing.T) {
 	c := startRepairCluster(t, func(*Options) {})
-	testprocess.Eventually(t, "the lock", func() error { return c.members[2].member().pki.Lock(testContext(t), true) })
+	testprocess.Eventually(t, "the lock", func() error { return c.members[2].member().certificates.authority.Lock(testContext(t), true) })
 	old := c.stop(2)
 	c.corrupt(2)
 	c.start(2).awaitWaiting("its CA is locked")
@@ -306,7 +307,7 @@ func TestRepair_KeepsALearnerALearner(t *testing.T) {
 	write(t, filepath.Join(o.Config.DataDir, "state", kv.CorruptFile), "")
 	two = startMember(t, o)
 	two.awaitStatus(func(s *admin.StatusResponse) error {
-		record, _ := one.member().machine.Member(s.MemberId)
+		record, _ := one.member().storage.machine.Member(s.MemberId)
 		return want(s.MemberId != old && record.Learner, true)
 	})
 	two.has("k")
@@ -396,7 +397,7 @@ func TestRepair_RefusesWhatItMustNotReplace(t *testing.T) {
 	})
 	wantNoStart("bit rot")
 
-	end, err := c.members[0].member().node.LogEnd()
+	end, err := c.members[0].member().consensus.node.LogEnd()
 	must(t, err)
 	for _, applied := range []raft.LogEnd{{Term: 1, Index: end.Index + 1000}, {Term: end.Term + 100, Index: 2}} {
 		useCopy(func(d *datadir.Dir) error { return d.NoteRepair(datadir.Repair{Cause: "bit rot", Applied: applied}) })
@@ -430,7 +431,7 @@ func TestRepair_FollowsAFindingOfTheScrub(t *testing.T) {
 	m.takeLeadership()
 	running := m.member()
 	flip(t, c.file(2, "raft/wal/*.wal"), byteAt(50))
-	if err := running.scrub.Verify(testContext(t)); err == nil {
+	if err := running.services.scrub.Verify(testContext(t)); err == nil {
 		t.Fatal("the scrub has found nothing")
 	}
 	c.awaitRepaired(2, old)

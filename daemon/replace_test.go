@@ -11,8 +11,9 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/restore"
 	"github.com/cleatd/cleat/internal/hexid"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 func agree(string) bool { return true }
@@ -34,24 +35,24 @@ func TestRestore_ReplacesAMemberOnlyIfItSucceeds(t *testing.T) {
 		return m
 	}
 
-	if _, err := Restore(o, RestoreOptions{File: file}); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "--discard") {
+	if _, err := Restore(o, restore.Options{File: file}); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "--discard") {
 		t.Errorf("without a confirmation: %v", err)
 	}
 	foreign, question := startMember(t, testOptions(t, shortDir(t))).backup(), ""
-	_, err := Restore(o, RestoreOptions{File: foreign, Confirm: func(q string) bool { question = q; return false }})
+	_, err := Restore(o, restore.Options{File: foreign, Confirm: func(q string) bool { question = q; return false }})
 	if !errors.Is(err, ErrConfig) || !strings.Contains(question, "needs a new certificate") {
 		t.Errorf("after a no to %q: %v", question, err)
 	}
 	must(t, check("later", 0).shutdown())
 
 	for _, file := range []string{foreign, file} { // the second finds its key in kept/
-		if r, err := Restore(o, RestoreOptions{File: file, Confirm: agree}); err != nil || r.CAKept != (file != foreign) || r.Voters != 1 {
+		if r, err := Restore(o, restore.Options{File: file, Confirm: agree}); err != nil || r.CAKept != (file != foreign) || r.Voters != 1 {
 			t.Fatalf("%+v, %v", r, err)
 		}
 	}
 	full := o // last, because the failed store stays locked in this process
 	full.faults.state = failingFS(".sst", syscall.ENOSPC)
-	if _, err := Restore(full, RestoreOptions{File: foreign, Confirm: agree}); !errors.Is(err, syscall.ENOSPC) {
+	if _, err := Restore(full, restore.Options{File: foreign, Confirm: agree}); !errors.Is(err, syscall.ENOSPC) {
 		t.Errorf("on a full disk: %v", err)
 	}
 	checkClientAccess(t, check("saved", 2), alice, true)
@@ -64,7 +65,7 @@ func TestRestore_CountsVotersThatJoinedAfterTheBackup(t *testing.T) {
 	two.join(one.invite(&admin.InviteRequest{}))
 	two.awaitVoter()
 	must(t, one.shutdown(), two.shutdown())
-	if r, err := Restore(o, RestoreOptions{File: file, Confirm: agree}); err != nil || r.Voters != 2 {
+	if r, err := Restore(o, restore.Options{File: file, Confirm: agree}); err != nil || r.Voters != 2 {
 		t.Errorf("%+v, %v", r, err)
 	}
 }
@@ -72,7 +73,7 @@ func TestRestore_CountsVotersThatJoinedAfterTheBackup(t *testing.T) {
 func TestRestore_DoesNotBlameTheDiskForAForbiddenFile(t *testing.T) {
 	file, o := startMember(t, testOptions(t, shortDir(t))).backup(), testOptions(t, shortDir(t))
 	o.faults.state = failingFS(".sst", syscall.EACCES)
-	if _, err := Restore(o, RestoreOptions{File: file}); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "chown") {
+	if _, err := Restore(o, restore.Options{File: file}); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "chown") {
 		t.Error(err)
 	}
 }
@@ -99,7 +100,7 @@ func TestJoin_ReplacesAStoppedMemberThatCannotStart(t *testing.T) {
 		t.Fatalf("while the cluster lists the member: %v", err)
 	}
 	testprocess.Eventually(t, "the removal", func() error {
-		if _, err := healthy.client.MemberRemove(testContext(t), id); !healthy.member().machine.Removed(id) {
+		if _, err := healthy.client.MemberRemove(testContext(t), id); !healthy.member().storage.machine.Removed(id) {
 			return errors.Join(errors.New("it is listed"), err)
 		}
 		return nil
@@ -108,7 +109,7 @@ func TestJoin_ReplacesAStoppedMemberThatCannotStart(t *testing.T) {
 	must(t, err)
 	m := startMember(t, o)
 	m.awaitVoter()
-	if m.d.process.Dir.MemberID() != joined.MemberId || len(m.d.process.Dir.KeptNames()) != 1 || m.member().store.Revision() < 2 {
+	if m.d.process.Dir.MemberID() != joined.MemberId || len(m.d.process.Dir.KeptNames()) != 1 || m.member().storage.store.Revision() < 2 {
 		t.Errorf("member %x keeps %v", m.d.process.Dir.MemberID(), m.d.process.Dir.KeptNames())
 	}
 }

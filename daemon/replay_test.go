@@ -22,8 +22,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/backup/archive"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/internal/backup/archive"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // crashAfterPuts writes keys and stops all members. The first one's store loses
@@ -56,7 +56,7 @@ func crashAfter(t *testing.T, members []*testMember, change func(*testMember)) {
 	now, cancel := context.WithCancel(t.Context())
 	cancel()
 	for _, m := range members {
-		if err := errors.Join(m.member().node.Shutdown(now), m.shutdown()); err != nil { // without a leadership transfer
+		if err := errors.Join(m.member().consensus.node.Shutdown(now), m.shutdown()); err != nil { // without a leadership transfer
 			t.Fatal(err)
 		}
 	}
@@ -85,7 +85,7 @@ func (m *testMember) awaitBackups(revision int64) {
 }
 
 func (m *testMember) backUpNow() error {
-	_, err := m.member().backups.Save(testContext(m.t), m.d.process.Config(), new(atomic.Int64), new(atomic.Int64))
+	_, err := m.member().services.backups.Save(testContext(m.t), m.d.process.Config(), new(atomic.Int64), new(atomic.Int64))
 	return err
 }
 

@@ -6,23 +6,31 @@ import (
 	"context"
 	"crypto/sha256"
 	"errors"
+	"flag"
 	"fmt"
 	"math/rand/v2"
+	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/cleatd/cleat/daemon/internal/diagnosis"
+	"github.com/cleatd/cleat/daemon/process"
 )
+
+// The long default hides a short outage between members, so make long sets the product's.
+var steadyTimeout = flag.Duration("election-timeout", 5*time.Second, "of the tests that allow no failed request")
+
+// keepLeader prevents the elections of a busy machine, which fail the requests in progress.
+func (o *Options) keepLeader() { o.Config.ElectionTimeout = *steadyTimeout }
 
 // repeat sends an idempotent request until its outcome is known. On a busy machine an
 // election can begin at any time and outlast the request timeout. A test that requires
-// every request to succeed uses m.client instead.
+// every request to succeed uses m.client instead, and [Options.keepLeader].
 func (m *testMember) repeat(request func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(m.t.Context(), testTimeout)
 	defer cancel()
 	for {
 		err := request(ctx)
-		if !diagnosis.IsAny(err, rpctypes.ErrTimeout, rpctypes.ErrTimeoutDueToLeaderFail, rpctypes.ErrNoLeader) {
+		if !process.IsAny(err, rpctypes.ErrTimeout, rpctypes.ErrTimeoutDueToLeaderFail, rpctypes.ErrNoLeader) {
 			return err
 		}
 	}

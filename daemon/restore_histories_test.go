@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cleatd/cleat/backup/archive"
-	"github.com/cleatd/cleat/daemon/internal/source"
+	"github.com/cleatd/cleat/daemon/restore"
+	"github.com/cleatd/cleat/internal/backup/archive"
 )
 
 func TestRestore_ChoosesAHistoryByTheRecordedDescent(t *testing.T) {
@@ -22,26 +22,26 @@ func TestRestore_ChoosesAHistoryByTheRecordedDescent(t *testing.T) {
 		must(t, m.shutdown())
 		return saved
 	}
-	restore := func(o Options, from string, at int64, want archive.Backup) {
+	restoreTo := func(o Options, from string, at int64, want archive.Backup) {
 		t.Helper()
-		done, err := Restore(o, RestoreOptions{File: from, AtRevision: at, Confirm: func(string) bool { return true }})
+		done, err := Restore(o, restore.Options{File: from, AtRevision: at, Confirm: func(string) bool { return true }})
 		if err != nil || filepath.Base(done.File) != want.Name() {
 			t.Fatalf("%+v, %v, want %s", done, err, want.Name())
 		}
 	}
 	old, replacement := testOptions(t, shortDir(t)), testOptions(t, shortDir(t))
 	first := run(old)
-	restore(replacement, target, 0, first)
+	restoreTo(replacement, target, 0, first)
 	second := run(replacement)
 
-	_, err := Restore(old, RestoreOptions{File: target, Confirm: func(string) bool { return true }})
-	if !errors.Is(err, source.ErrWhich) || !strings.Contains(err.Error(), "descends from") ||
+	_, err := Restore(old, restore.Options{File: target, Confirm: func(string) bool { return true }})
+	if !errors.Is(err, restore.ErrWhichBackup) || !strings.Contains(err.Error(), "descends from") ||
 		!strings.Contains(err.Error(), first.Name()) || !strings.Contains(err.Error(), second.Name()) {
 		t.Fatalf("on a member of the replaced cluster: %v", err)
 	}
-	restore(old, filepath.Join(target, first.Name()), 0, first)
+	restoreTo(old, filepath.Join(target, first.Name()), 0, first)
 
-	restore(replacement, target, 0, second)
-	restore(replacement, target, 0, second) // this cluster has no backup of its own
-	restore(replacement, target, first.Revision, first)
+	restoreTo(replacement, target, 0, second)
+	restoreTo(replacement, target, 0, second) // this cluster has no backup of its own
+	restoreTo(replacement, target, first.Revision, first)
 }

@@ -20,14 +20,14 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/backups"
-	"github.com/cleatd/cleat/daemon/internal/chain"
-	"github.com/cleatd/cleat/daemon/internal/datadir"
-	"github.com/cleatd/cleat/daemon/internal/source"
-	"github.com/cleatd/cleat/internal/testsupport/s3server"
-	"github.com/cleatd/cleat/internal/testsupport/testage"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/daemon/backups"
+	"github.com/cleatd/cleat/daemon/datadir"
+	"github.com/cleatd/cleat/daemon/restore"
+	"github.com/cleatd/cleat/internal/backup/chain"
 	"github.com/cleatd/cleat/pki"
+	"github.com/cleatd/cleat/test/support/s3server"
+	"github.com/cleatd/cleat/test/support/testage"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // mishap is a lost cluster with an encrypted chain and encrypted snapshots. After the revision
@@ -51,7 +51,7 @@ func newMishap(t *testing.T) (h mishap) {
 	m := startMember(t, o)
 	archived := func() []string {
 		testprocess.Eventually(t, "the chain has all changes", func() error {
-			if s := m.member().backups.ChainStatus(); s.Newest.Revision < m.member().store.Revision() || s.Exposure > 0 {
+			if s := m.member().services.backups.ChainStatus(); s.Newest.Revision < m.member().storage.store.Revision() || s.Exposure > 0 {
 				return fmt.Errorf("%+v", s)
 			}
 			return nil
@@ -63,7 +63,7 @@ func newMishap(t *testing.T) (h mishap) {
 	save := func() {
 		c := *m.d.process.Config()
 		c.BackupTo = t.TempDir() // where it deletes no earlier one
-		saved, err := m.member().backups.Save(testContext(t), &c, new(atomic.Int64), new(atomic.Int64))
+		saved, err := m.member().services.backups.Save(testContext(t), &c, new(atomic.Int64), new(atomic.Int64))
 		must(t, err)
 		must(t, os.Rename(filepath.Join(c.BackupTo, saved.Name()), filepath.Join(h.snapshots, saved.Name())))
 	}
@@ -92,7 +92,7 @@ func newMishap(t *testing.T) (h mishap) {
 }
 
 // check restores, and expects the keys of h.good with the newest CA.
-func (h mishap) check(t *testing.T, r RestoreOptions) RestoreResult {
+func (h mishap) check(t *testing.T, r restore.Options) restore.Result {
 	t.Helper()
 	o := advertisedOptions(t, "new")
 	r.Identity, r.ClusterKey = []byte(h.identity.String()), h.clusterKey
@@ -115,8 +115,8 @@ func (h mishap) check(t *testing.T, r RestoreOptions) RestoreResult {
 	checkClientAccess(t, m, h.issued, true)
 	m.checkRefusedAsRevoked(h.revoked)
 	proof := backups.Proof(chain.Keys{h.identity.Recipient().String()}.Fingerprint())
-	proven, err := m.member().machine.LedgerGet(time.Now(), proof.Bucket, proof.Key)
-	if exported := m.member().pki.ClusterKeyStatus().Exported; proven == nil || !exported {
+	proven, err := m.member().storage.machine.LedgerGet(time.Now(), proof.Bucket, proof.Key)
+	if exported := m.member().certificates.authority.ClusterKeyStatus().Exported; proven == nil || !exported {
 		t.Errorf("the restore has used both secrets, but tested: %v, exported: %v, %v", proven, exported, err)
 	}
 	must(t, m.shutdown())
@@ -128,7 +128,7 @@ func (h mishap) checkWrongKey(t *testing.T) {
 	block, _ := pem.Decode(h.clusterKey)
 	block.Bytes[0]++
 	o, key := testOptions(t, shortDir(t)), pem.EncodeToMemory(block)
-	_, err := Restore(o, RestoreOptions{File: h.chains, Identity: []byte(h.identity.String()), ClusterKey: key})
+	_, err := Restore(o, restore.Options{File: h.chains, Identity: []byte(h.identity.String()), ClusterKey: key})
 	if _, missing := os.Stat(o.Config.DataDir); !errors.Is(err, pki.ErrClusterKey) || missing == nil {
 		t.Errorf("with a wrong cluster key: %v; the data directory: %v", err, missing)
 	}
@@ -154,8 +154,8 @@ func (h mishap) checkBucket(t *testing.T) {
 			must(t, errors.Join(err, bucket.Put(t.Context(), chain+"/"+e.Name(), bytes.NewReader(content), int64(len(content)))))
 		}
 	}
-	r := RestoreOptions{File: place, Identity: []byte(h.identity.String())}
-	if _, err := Restore(o, r); !errors.Is(err, source.ErrWhich) || !strings.Contains(err.Error(), first) || !strings.Contains(err.Error(), second) {
+	r := restore.Options{File: place, Identity: []byte(h.identity.String())}
+	if _, err := Restore(o, r); !errors.Is(err, restore.ErrWhichBackup) || !strings.Contains(err.Error(), first) || !strings.Contains(err.Error(), second) {
 		t.Errorf("two chains: %v", err)
 	}
 	r.File += "/" + second + "/"
@@ -170,7 +170,7 @@ func (h mishap) checkBucket(t *testing.T) {
 		must(t, errors.Join(err, bucket.Put(t.Context(), "snapshots/"+e.Name(), bytes.NewReader(content), int64(len(content)))))
 	}
 	r.File, r.AtRevision, o.Config.DataDir = place+"/snapshots", h.good, shortDir(t)
-	if _, err := Restore(o, RestoreOptions{File: r.File}); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "--identity") {
+	if _, err := Restore(o, restore.Options{File: r.File}); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "--identity") {
 		t.Errorf("%s without an identity: %v", r.File, err)
 	}
 	if done, err := Restore(o, r); err != nil || done.SourceRevision != h.good || done.Warnings != nil {
@@ -182,25 +182,25 @@ func TestRestore_GoesBackWithoutRevivingCertificatesOrRevisions(t *testing.T) {
 	h := newMishap(t)
 	seen := h.last + 1e9
 	for _, from := range []string{h.chains, h.snapshots} {
-		done := h.check(t, RestoreOptions{File: from, AtRevision: h.good})
+		done := h.check(t, restore.Options{File: from, AtRevision: h.good})
 		if done.Revision <= seen || done.Warnings != nil {
 			t.Errorf("after clients have seen revision %d: %+v", seen, done)
 		}
 		seen = done.Revision
-		if _, err := Restore(testOptions(t, shortDir(t)), RestoreOptions{File: from}); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "--identity") {
+		if _, err := Restore(testOptions(t, shortDir(t)), restore.Options{File: from}); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "--identity") {
 			t.Errorf("without an identity: %v", err)
 		}
 	}
 	output := filepath.Join(t.TempDir(), "out.db")
-	_, err := source.Write(t.Context(), source.Request{
-		Name: h.chains, At: source.Moment{Revision: h.good}, Identities: []age.Identity{h.identity}, Done: new(atomic.Int64), Total: new(atomic.Int64),
+	_, err := restore.WriteSnapshot(t.Context(), restore.SourceRequest{
+		Name: h.chains, At: restore.Moment{Revision: h.good}, Identities: []age.Identity{h.identity}, Done: new(atomic.Int64), Total: new(atomic.Int64),
 	}, output)
 	must(t, err)
-	if done := h.check(t, RestoreOptions{File: output}); done.Revision <= seen {
+	if done := h.check(t, restore.Options{File: output}); done.Revision <= seen {
 		t.Errorf("a whole snapshot repeats revisions: %+v", done)
 	}
 
-	latest := RestoreOptions{File: h.chains, Identity: []byte(h.identity.String())}
+	latest := restore.Options{File: h.chains, Identity: []byte(h.identity.String())}
 	if done, err := Restore(testOptions(t, shortDir(t)), latest); err != nil || done.SourceRevision != h.last || done.Revision < h.last+1e9 {
 		t.Errorf("the latest: %+v, %v", done, err)
 	}
@@ -212,7 +212,7 @@ func TestRestore_GoesBackWithoutRevivingCertificatesOrRevisions(t *testing.T) {
 	if !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), piece) || !strings.HasSuffix(err.Error(), fmt.Sprint("--at ", h.last-1)) {
 		t.Errorf("the latest of a broken chain: %v", err)
 	}
-	done := h.check(t, RestoreOptions{File: filepath.Dir(h.lastPieces[0]), AtRevision: h.good, KeepHistory: true})
+	done := h.check(t, restore.Options{File: filepath.Dir(h.lastPieces[0]), AtRevision: h.good, KeepHistory: true})
 	if done.Revision != h.good || !strings.Contains(fmt.Sprint(done.Warnings), piece) {
 		t.Errorf("before the corrupt piece: %+v", done)
 	}

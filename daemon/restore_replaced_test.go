@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/cleatd/cleat/daemon/restore"
 )
 
 // The snapshot is older than the certificate, and only the replaced directory knows of the revocation.
@@ -27,7 +29,7 @@ func TestRestore_KeepsTheRevocationsOfTheReplacedDirectory(t *testing.T) {
 	must(t, m.shutdown())
 	restore := func(says string) {
 		t.Helper()
-		done, err := Restore(o, RestoreOptions{File: snapshot, Confirm: func(string) bool { return true }})
+		done, err := Restore(o, restore.Options{File: snapshot, Confirm: func(string) bool { return true }})
 		if err != nil || done.AddedRevocations != 1 || !strings.Contains(fmt.Sprint(done.Warnings), says) {
 			t.Fatalf("%+v, %v, want %q", done, err, says)
 		}

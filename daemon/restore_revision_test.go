@@ -6,15 +6,17 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/cleatd/cleat/daemon/restore"
 )
 
 func TestRestore_RepeatsNoRevisionOfAnEarlierRestore(t *testing.T) {
 	m := startMember(t, testOptions(t, shortDir(t)))
 	m.mustPut("k", "v")
 	file := m.backup()
-	restore := func(o Options, bump int64) RestoreResult {
+	restore := func(o Options, bump int64) restore.Result {
 		t.Helper()
-		done, err := Restore(o, RestoreOptions{File: file, BumpRevision: bump, Confirm: func(string) bool { return true }})
+		done, err := Restore(o, restore.Options{File: file, BumpRevision: bump, Confirm: func(string) bool { return true }})
 		must(t, err)
 		return done
 	}

@@ -19,6 +19,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/restore"
 )
 
 // backup saves a snapshot and returns its file.
@@ -82,7 +83,7 @@ func TestRestore_AllDataAlsoForNewMembers(t *testing.T) {
 	want := old.hashKV()
 	file := old.backup()
 	o := advertisedOptions(t, "new")
-	r, err := Restore(o, RestoreOptions{File: file, KeepHistory: true})
+	r, err := Restore(o, restore.Options{File: file, KeepHistory: true})
 	if err != nil || r.Revision != want.Header.Revision || r.Leases != 1 || r.Users != 1 {
 		t.Fatalf("%+v %v", r, err)
 	}
@@ -135,21 +136,21 @@ func TestRestore_RefusalWritesNothing(t *testing.T) {
 	}
 	o := testOptions(t, shortDir(t))
 	for _, file := range []string{corrupt, "/etc/passwd", filepath.Join(t.TempDir(), "none")} {
-		if _, err := Restore(o, RestoreOptions{File: file}); !errors.Is(err, ErrConfig) {
+		if _, err := Restore(o, restore.Options{File: file}); !errors.Is(err, ErrConfig) {
 			t.Errorf("%s: %v", file, err)
 		}
 		if left, err := os.ReadDir(o.Config.DataDir); !errors.Is(err, os.ErrNotExist) {
 			t.Errorf("%s: it wrote %v, %v", file, left, err)
 		}
 	}
-	if _, err := Restore(Options{Config: *m.d.process.Config(), Level: o.Level, Logger: o.Logger}, RestoreOptions{File: good}); err == nil || !strings.Contains(err.Error(), "in use") {
+	if _, err := Restore(Options{Config: *m.d.process.Config(), Level: o.Level, Logger: o.Logger}, restore.Options{File: good}); err == nil || !strings.Contains(err.Error(), "in use") {
 		t.Errorf("into a directory in use: %v", err)
 	}
 	full := testOptions(t, shortDir(t))
 	if err := os.MkdirAll(filepath.Join(full.Config.DataDir, "something"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Restore(full, RestoreOptions{File: good}); !errors.Is(err, ErrConfig) {
+	if _, err := Restore(full, restore.Options{File: good}); !errors.Is(err, ErrConfig) {
 		t.Errorf("into a directory that is not empty: %v", err)
 	}
 }
@@ -160,7 +161,7 @@ func TestRestore_RepeatedAfterAnInterruption(t *testing.T) {
 	m, _ := startFilled(t, testOptions(t, shortDir(t)))
 	want, good := m.hashKV(), m.backup()
 	o := testOptions(t, shortDir(t))
-	if _, err := Restore(o, RestoreOptions{File: good}); err != nil {
+	if _, err := Restore(o, restore.Options{File: good}); err != nil {
 		t.Fatal(err)
 	}
 	dir := o.Config.DataDir
@@ -170,7 +171,7 @@ func TestRestore_RepeatedAfterAnInterruption(t *testing.T) {
 	if _, err := Open(t.Context(), o); !errors.Is(err, ErrConfig) {
 		t.Fatalf("a half restored member starts: %v", err)
 	}
-	if _, err := Restore(o, RestoreOptions{File: good, KeepHistory: true}); err != nil {
+	if _, err := Restore(o, restore.Options{File: good, KeepHistory: true}); err != nil {
 		t.Fatal(err)
 	}
 	again := startMember(t, o)
@@ -181,7 +182,7 @@ func TestRestore_RepeatedAfterAnInterruption(t *testing.T) {
 	if err := errors.Join(os.Mkdir(early.Config.DataDir, 0o700), os.WriteFile(filepath.Join(early.Config.DataDir, "restoring.new"), nil, 0o600)); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Restore(early, RestoreOptions{File: good}); err != nil {
+	if _, err := Restore(early, restore.Options{File: good}); err != nil {
 		t.Error(err)
 	}
 }
@@ -221,7 +222,7 @@ func TestRestore_DiskFault(t *testing.T) {
 			o := testOptions(t, shortDir(t))
 			healthy := o
 			o.faults.state = failingFS(c.file, c.errno)
-			_, err := Restore(o, RestoreOptions{File: good})
+			_, err := Restore(o, restore.Options{File: good})
 			if err == nil || !strings.Contains(err.Error(), c.says) || !strings.Contains(err.Error(), "run the same command again") {
 				t.Errorf("%v", err)
 			}
@@ -252,14 +253,14 @@ func TestRestore_KeepsTheCAWithItsClusterKey(t *testing.T) {
 		t.Fatal(err)
 	}
 	none := testOptions(t, shortDir(t))
-	if _, err := Restore(none, RestoreOptions{File: file, ClusterKey: wrong}); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), key.Id) {
+	if _, err := Restore(none, restore.Options{File: file, ClusterKey: wrong}); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), key.Id) {
 		t.Errorf("with another key: %v", err)
 	}
 	if _, err := os.Stat(none.Config.DataDir); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("a key that does not fit wrote something: %v", err)
 	}
 	o := advertisedOptions(t, "new")
-	r, err := Restore(o, RestoreOptions{File: file, ClusterKey: key.Keys})
+	r, err := Restore(o, restore.Options{File: file, ClusterKey: key.Keys})
 	if err != nil || !r.CAKept || !slices.Equal(r.CertificateHolders, []string{"alice"}) {
 		t.Fatalf("%+v, %v", r, err)
 	}
@@ -272,12 +273,12 @@ func TestRestore_KeepsTheCAWithItsClusterKey(t *testing.T) {
 	joined.join(restored.invite(&admin.InviteRequest{}))
 	joined.awaitVoter()
 	checkClientAccess(t, joined, alice, true)
-	if own, before := restored.member().pki.Certificates(), old.member().pki.Certificates(); !own[0].Equal(before[0].Certificate) || own[len(own)-1].Equal(before[len(before)-1].Certificate) {
+	if own, before := restored.member().certificates.authority.Certificates(), old.member().certificates.authority.Certificates(); !own[0].Equal(before[0].Certificate) || own[len(own)-1].Equal(before[len(before)-1].Certificate) {
 		t.Error("the root is another, or the member's certificate is not")
 	}
 
 	without := testOptions(t, shortDir(t))
-	if r, err := Restore(without, RestoreOptions{File: file}); err != nil || r.CAKept || !slices.Equal(r.CertificateHolders, []string{"alice"}) {
+	if r, err := Restore(without, restore.Options{File: file}); err != nil || r.CAKept || !slices.Equal(r.CertificateHolders, []string{"alice"}) {
 		t.Fatalf("%+v, %v", r, err)
 	}
 	checkClientAccess(t, startMember(t, without), alice, false)

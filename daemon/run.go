@@ -9,11 +9,10 @@ import (
 	"os/signal"
 	"time"
 
-	"github.com/cleatd/cleat/daemon/internal/backups"
-	"github.com/cleatd/cleat/daemon/internal/diagnosis"
-	"github.com/cleatd/cleat/daemon/internal/process"
-	"github.com/cleatd/cleat/daemon/internal/recovery"
-	"github.com/cleatd/cleat/daemon/internal/repair/standin"
+	"github.com/cleatd/cleat/daemon/backups"
+	"github.com/cleatd/cleat/daemon/process"
+	"github.com/cleatd/cleat/daemon/repair"
+	"github.com/cleatd/cleat/daemon/restore"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
 )
@@ -43,7 +42,7 @@ func (d *Daemon) restart(ctx context.Context, next process.Restart) error {
 	closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), d.stopTimeout)
 	defer cancel()
 	if err := d.shutdownToRestart(closing, next.Reason); err != nil {
-		if next.Reason == recovery.RestartReason { // unlike a join, it is not on disk yet
+		if next.Reason == restore.RecoveryRestartReason { // unlike a join, it is not on disk yet
 			err = fmt.Errorf("%w; the recovery has not begun: repeat it then", err)
 		}
 		return err
@@ -113,9 +112,9 @@ func (d *Daemon) awaitEnd(ctx context.Context) (next process.Restart, err error)
 func (d *Daemon) explainFatal(err error) error {
 	var node *raft.Node
 	if m, isMember := d.role.(*member); isMember {
-		node = m.node
+		node = m.consensus.node
 	}
-	exit, recorded := standin.RecordForNextStart(d.process, err, node)
+	exit, recorded := repair.RecordForNextStart(d.process, err, node)
 	if recorded {
 		return exit
 	}
@@ -175,7 +174,7 @@ func (d *Daemon) closeInOrder(ctx context.Context) error {
 func (d *Daemon) notifyStopping(ctx context.Context, err error) {
 	reason := "stopping"
 	if err != nil && ctx.Err() == nil {
-		reason = diagnosis.OneLine(err)
+		reason = process.OneLine(err)
 	}
 	d.process.Systemd.Stopping(reason)
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
-	"github.com/cleatd/cleat/daemon/internal/process"
-	"github.com/cleatd/cleat/daemon/internal/recovery"
+	"github.com/cleatd/cleat/daemon/process"
+	"github.com/cleatd/cleat/daemon/restore"
 )
 
 // failingManifest fails the first write to the manifest after broken is set. Pebble
@@ -56,7 +56,7 @@ func TestRestart_SaysToRepeatARecoveryThatHasNotBegun(t *testing.T) {
 	m := startMember(t, o)
 	must(t, m.put("k", 10))
 	broken.Store(true)
-	m.d.process.Restarts <- recovery.Restart(m.d.process, RecoverOptions{})
+	m.d.process.Restarts <- restore.RecoveryRestart(m.d.process, restore.RecoverOptions{})
 	if err := m.awaitExit(); err == nil || !strings.Contains(err.Error(), "the recovery has not begun") {
 		t.Errorf("it exited with %v", err)
 	}

@@ -6,8 +6,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/replica"
+	"github.com/cleatd/cleat/daemon/cluster"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
 )
@@ -17,44 +16,33 @@ import (
 // to other members, and it expires no leases and makes no backups.
 
 // openRaftForSalvage opens a node that has applied the log and stopped.
-func (m *member) openRaftForSalvage(c raft.Config) (*raft.Node, error) {
-	if len(m.Fatal) > 0 { // the machine has not loaded its members or permissions
-		return nil, <-m.Fatal
+func (s *storage) openRaftForSalvage(c raft.Config, closeTimeout time.Duration) (*raft.Node, error) {
+	if len(s.process.Fatal) > 0 { // the machine has not loaded its members or permissions
+		return nil, <-s.process.Fatal
 	}
 	c.Salvage, c.Bootstrap = true, false
 	opened := make(chan *raft.Node, 1)
-	err := m.UnlessFatal(func() error {
-		m.salvagingLog = true
-		node, err := raft.Open(c, replica.Machine{Machine: m.machine})
-		m.salvagingLog = false
+	err := s.process.UnlessFatal(func() error {
+		s.salvagingLog = true
+		node, err := raft.Open(c, cluster.Machine{Machine: s.machine})
+		s.salvagingLog = false
 		opened <- node
 		return err
 	})
 	select {
 	case node := <-opened:
 		return node, err
-	case <-time.After(m.closeTimeout):
-		m.store = nil // the replay is blocked in it, so it stays open
+	case <-time.After(closeTimeout):
+		s.store = nil // the replay is blocked in it, so it stays open
 		return nil, err
 	}
 }
 
-// salvageNotices tells cleatctl status why the member has no leader.
-func (m *member) salvageNotices() []*admin.Notice {
-	if !m.facts.Salvage {
-		return nil
-	}
-	return []*admin.Notice{{
-		Check: "salvage", Fault: true, What: "it is being salvaged, so it is read-only and takes part in no election",
-		Advice: "stop cleatd, and save what is readable with cleatd salvage DIRECTORY FILE",
-	}}
-}
-
 // failMachine stops the member, unless a salvage has applied all that it can.
-func (m *member) failMachine(err error) {
-	if m.salvagingLog && errors.Is(err, kv.ErrUnreadable) {
-		m.Log.Error("a log entry needs a corrupt block", "cause", err)
+func (s *storage) failMachine(err error) {
+	if s.salvagingLog && errors.Is(err, kv.ErrUnreadable) {
+		s.process.Log.Error("a log entry needs a corrupt block", "cause", err)
 		return
 	}
-	m.Fail(err)
+	s.process.Fail(err)
 }

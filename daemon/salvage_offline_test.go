@@ -24,8 +24,9 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/datadir"
-	"github.com/cleatd/cleat/daemon/internal/salvage"
+	"github.com/cleatd/cleat/daemon/datadir"
+	"github.com/cleatd/cleat/daemon/repair"
+	"github.com/cleatd/cleat/daemon/restore"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
 )
@@ -59,7 +60,7 @@ func newSalvageModel(t *testing.T, raftLog string, trimmed, crashed bool) *salva
 			_, err := m.client.Compact(testContext(t), 30)
 			must(t, err)
 		}
-		must(t, m.member().store.Flush())
+		must(t, m.member().storage.store.Flush())
 	}
 	if crashed {
 		crashAlone(m, o, func(m *testMember) { model.write(m, random, 20) })
@@ -162,10 +163,10 @@ func hashFiles(t *testing.T, dir string) map[string][sha256.Size]byte {
 }
 
 // salvageDir also checks that the directory is unchanged, and that no other file remains.
-func salvageDir(t *testing.T, dir string) (*salvage.Report, error) {
+func salvageDir(t *testing.T, dir string) (*repair.SalvageReport, error) {
 	t.Helper()
 	before, out := hashFiles(t, dir), shortDir(t)
-	r, err := salvage.Run(testContext(t), dir, filepath.Join(out, "salvaged.db"))
+	r, err := repair.Salvage(testContext(t), dir, filepath.Join(out, "salvaged.db"))
 	if !maps.Equal(before, hashFiles(t, dir)) {
 		t.Error("the directory has changed")
 	}
@@ -176,9 +177,9 @@ func salvageDir(t *testing.T, dir string) (*salvage.Report, error) {
 }
 
 // restoreSalvaged restores a snapshot with the key that its report names.
-func restoreSalvaged(t *testing.T, r *salvage.Report) Options {
+func restoreSalvaged(t *testing.T, r *repair.SalvageReport) Options {
 	t.Helper()
-	o, options := testOptions(t, shortDir(t)), RestoreOptions{File: r.File, KeepHistory: true}
+	o, options := testOptions(t, shortDir(t)), restore.Options{File: r.File, KeepHistory: true}
 	if r.ClusterKey != "" {
 		options.ClusterKey, _ = os.ReadFile(r.ClusterKey)
 	}
@@ -189,7 +190,7 @@ func restoreSalvaged(t *testing.T, r *salvage.Report) Options {
 }
 
 // check compares the restored keys with the model. It returns how many are left out.
-func (s *salvageModel) check(t *testing.T, r *salvage.Report, mayLackLastWrites bool) (lost int) {
+func (s *salvageModel) check(t *testing.T, r *repair.SalvageReport, mayLackLastWrites bool) (lost int) {
 	store, err := kv.Open(kv.Options{Dir: filepath.Join(restoreSalvaged(t, r).Config.DataDir, "state")})
 	must(t, err)
 	view, err := store.View()
@@ -404,7 +405,7 @@ func TestSalvageCommand_Refuses(t *testing.T) {
 	m, dir, file := startMember(t, o), o.Config.DataDir, filepath.Join(out, "new.db")
 	refused := func(dir, file, says string) {
 		t.Helper()
-		if _, err := salvage.Run(testContext(t), dir, file); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), says) {
+		if _, err := repair.Salvage(testContext(t), dir, file); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), says) {
 			t.Errorf("%v does not say %q", err, says)
 		}
 	}
@@ -420,7 +421,7 @@ func TestSalvageCommand_Refuses(t *testing.T) {
 	refused(shortDir(t), file, "neither state/ nor raft/")
 	canceled, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err := salvage.Run(canceled, dir, file); !errors.Is(err, context.Canceled) {
+	if _, err := repair.Salvage(canceled, dir, file); !errors.Is(err, context.Canceled) {
 		t.Errorf("after an interrupt: %v", err)
 	}
 	if left, _ := os.ReadDir(out); len(left) != 1 {

@@ -17,10 +17,20 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/recovery"
+	"github.com/cleatd/cleat/daemon/restore"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
 )
+
+// deleteUnlessEmpty returns a write that reads the values of a range wherever it is applied. A
+// delete that returns them does so only if somebody waits for its response.
+func deleteUnlessEmpty(key, end string) *pb.TxnRequest {
+	keys := &pb.DeleteRangeRequest{Key: []byte(key), RangeEnd: []byte(end)}
+	return &pb.TxnRequest{
+		Compare: []*pb.Compare{{Key: keys.Key, RangeEnd: keys.RangeEnd, Target: pb.Compare_VALUE, Result: pb.Compare_NOT_EQUAL}},
+		Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: keys}}},
+	}
+}
 
 // stoppedByAWrite returns a member whose log ends with an entry that needs a corrupt
 // block, and the corrupt file. The key "late" is only in the log.
@@ -43,8 +53,7 @@ func stoppedByAWrite(t *testing.T) (o Options, file string) {
 	if err := m.put("late", 1); err != nil {
 		t.Fatal(err)
 	}
-	request := &pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("l"), PrevKv: true}
-	if _, err := pb.NewKVClient(m.grpcConn()).DeleteRange(testContext(t), request); err == nil {
+	if _, err := pb.NewKVClient(m.grpcConn()).Txn(testContext(t), deleteUnlessEmpty("k", "l")); err == nil {
 		t.Fatal("the write did not need the corrupt block")
 	}
 	if err := m.awaitExit(); !errors.Is(err, kv.ErrCorruptFile) || !strings.Contains(err.Error(), "cleatd salvage") {
@@ -85,7 +94,7 @@ func TestSalvage_ServesTheStateBeforeAnEntryThatFails(t *testing.T) {
 	o, file := stoppedByAWrite(t)
 	for range 2 {
 		m := startMember(t, o)
-		s := m.member().node.Status()
+		s := m.member().consensus.node.Status()
 		m.checkSalvaged(fmt.Sprintf("behind its log: it ends with entry %d of %d", s.Applied, s.Last), "early", "late")
 		stream, err := pb.NewMaintenanceClient(m.grpcConn()).Snapshot(testContext(t), &pb.SnapshotRequest{})
 		if err == nil {
@@ -106,7 +115,7 @@ func TestSalvage_WorksAfterAFailedRecovery(t *testing.T) {
 	if err := d.OpenDataDir(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := recovery.Apply(d, RecoverOptions{}); err == nil || len(d.Fatal) == 0 {
+	if _, err := restore.ApplyRecovery(d, restore.RecoverOptions{}); err == nil || len(d.Fatal) == 0 {
 		t.Fatalf("the recovery did not find the corruption: %v", err)
 	}
 	if err := d.Dir.Close(); err != nil {
@@ -127,11 +136,11 @@ func TestSalvage_NeedsNoQuorumAndKeepsTheMemberOutOfItsCluster(t *testing.T) {
 	write(t, note, "")
 	m := startMember(t, o)
 	m.checkSalvaged("has the whole log", "0", "4")
-	saved, revision, err := m.member().backups.TakeSnapshot(testContext(t))
+	saved, revision, err := m.member().services.backups.TakeSnapshot(testContext(t))
 	if err != nil || revision != served {
 		t.Fatalf("a snapshot of revision %d, want %d: %v", revision, served, err)
 	}
-	if _, err := m.member().backups.Save(testContext(t), m.d.process.Config(), nil, nil); err == nil || !strings.Contains(err.Error(), "salvaged") {
+	if _, err := m.member().services.backups.Save(testContext(t), m.d.process.Config(), nil, nil); err == nil || !strings.Contains(err.Error(), "salvaged") {
 		t.Errorf("a backup: %v", err)
 	}
 	if err := errors.Join(saved.Close(), m.shutdown(), os.Remove(note)); err != nil {
@@ -140,7 +149,7 @@ func TestSalvage_NeedsNoQuorumAndKeepsTheMemberOutOfItsCluster(t *testing.T) {
 	if _, err := Open(t.Context(), o); !errors.Is(err, raft.ErrRecovering) {
 		t.Errorf("a normal start: %v", err)
 	}
-	if _, err := Recover(o, RecoverOptions{}); err != nil {
+	if _, err := Recover(o, restore.RecoverOptions{}); err != nil {
 		t.Fatal(err)
 	}
 	startMember(t, o).checkWorks()

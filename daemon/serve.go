@@ -16,122 +16,184 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/keepalive"
 
-	"github.com/cleatd/cleat/api"
-	"github.com/cleatd/cleat/api/accesslog"
-	"github.com/cleatd/cleat/auth"
-	"github.com/cleatd/cleat/daemon/internal/datadir"
-	"github.com/cleatd/cleat/daemon/internal/listen"
-	"github.com/cleatd/cleat/daemon/internal/tracing"
+	"github.com/cleatd/cleat/daemon/api"
+	"github.com/cleatd/cleat/daemon/api/accesslog"
+	"github.com/cleatd/cleat/daemon/cluster"
+	"github.com/cleatd/cleat/daemon/datadir"
+	"github.com/cleatd/cleat/daemon/lifecycle"
+	"github.com/cleatd/cleat/daemon/listen"
+	"github.com/cleatd/cleat/daemon/process"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/auth"
+	"github.com/cleatd/cleat/pki/ca"
+	"github.com/cleatd/cleat/pki/outside"
+	"github.com/cleatd/cleat/watch"
 )
 
-func (m *member) serve(run context.Context) error {
-	tokens, err := parseAuthToken(m.Config())
+// frontend is what a member serves to clients: etcd's API, the CA and the metrics.
+type frontend struct {
+	frontendParts
+
+	// openTracing and serve set these. After an error, some are nil.
+	tracing   *process.Tracing
+	passwords *auth.Passwords
+	server    *api.Server
+	monitor   *outside.ClientMonitor
+	accessLog *accesslog.Log // nil: none
+	ca        *ca.Server
+}
+
+// frontendParts are the parts of the member that requests use.
+type frontendParts struct {
+	tasks        *tasks
+	facts        lifecycle.Facts
+	view         cluster.View
+	storage      *storage
+	certificates *certificates
+	services     *services
+	admin        *administration
+	activity     *activity
+	hub          *watch.Hub
+	liveness     *liveness
+	clients      *clientReports // serve sets its fields
+}
+
+// newFrontend opens nothing. The caller must call shutdown, also after openTracing or serve has failed.
+func newFrontend(parts frontendParts) *frontend { return &frontend{frontendParts: parts} }
+
+func (f *frontend) openTracing(ctx context.Context) (err error) {
+	f.tracing, err = process.OpenTracing(ctx, f.tasks.Config(), f.tasks.version, f.tasks.Dir.MemberID(), f.tasks.Log)
+	return err
+}
+
+// serve starts to serve the listeners, and the tasks that maintain the certificates.
+func (f *frontend) serve(run context.Context) error {
+	tokens, err := parseAuthToken(f.tasks.Config())
 	if err != nil {
 		return err
 	}
-	gatherer, err := m.exportStatus(run)
+	gatherer, err := exportStatus(run, f.tasks.Tasks, f.view, f.admin.server)
 	if err != nil {
 		return err
 	}
-	m.passwords = auth.NewPasswords(int(m.Config().BcryptCost))
-	m.server, err = api.New(m.apiConfig(tokens, gatherer))
+	f.passwords = auth.NewPasswords(int(f.tasks.Config().BcryptCost))
+	f.server, err = api.New(f.apiConfig(tokens, gatherer))
 	if err != nil {
 		return err
 	}
-	if err := m.monitorClients(); err != nil {
+	// The monitor must exist before the server has a TLS listener.
+	f.monitor = outside.NewClientMonitor(f.server.Connections, f.certificates.authority, f.tasks.Log)
+	f.clients.monitor.set(f.monitor)
+	if err := f.tasks.Registry.Register(f.monitor); err != nil {
 		return err
 	}
-	m.activity.server.Store(m.server)
-	accesses, err := openAccessLog(m.Config(), m.Log)
+	f.clients.server.set(f.server)
+	accesses, err := openAccessLog(f.tasks.Config(), f.tasks.Log)
 	if err != nil {
 		return err
 	}
-	m.replaceAccessLog(accesses)
-	m.server.RestrictAdministration(m.Config().Administrators == settings.RootAdministrator)
-	for _, l := range m.Listeners.Sockets() {
-		m.Supervise(run, "listener "+listen.Socket, func(context.Context) error {
-			return m.server.ServeSocket(l.Borrow())
+	f.replaceAccessLog(accesses)
+	f.server.RestrictAdministration(f.tasks.Config().Administrators == settings.RootAdministrator)
+	for _, l := range f.tasks.Listeners.Sockets() {
+		f.tasks.Supervise(run, "listener "+listen.Socket, func(context.Context) error {
+			return f.server.ServeSocket(l.Borrow())
 		})
 	}
-	m.followStanding(run)
-	m.serveListener = func(name string, l *listen.Listener) { m.serveOn(run, name, l) }
-	m.serveNamed(listen.Client, listen.Metrics)
-	if err := m.openCA(); err != nil {
+	f.followStanding(run)
+	f.tasks.serveListener = func(name string, l *listen.Listener) { f.serveOn(run, name, l) }
+	f.tasks.serveNamed(listen.Client, listen.Metrics)
+	if err := f.openCA(); err != nil {
 		return err
 	}
-	m.Supervise(run, "revocations", m.pki.FollowRevocations)
-	m.Supervise(run, "outside certificates", m.followOutsideFiles)
-	m.Supervise(run, "renewals of clients", m.clients.Load().Run)
-	m.Supervise(run, "closing revoked connections", m.closeRevokedConnections)
-	m.superviseAsLeader(run, "member names in ACME certificates", m.pki.GuardMemberNames)
-	m.superviseAsLeader(run, "CRL publication", m.pki.PublishCRLs)
-	m.serveNamed(listen.CA)
-	m.Supervise(run, "certificate renewal", m.pki.Run)
-	m.superviseAsLeader(run, "CA rotation", func(ctx context.Context) error {
-		return m.pki.RunRotation(ctx, caMembers{m.view})
-	})
-	m.logReady()
+	f.serveCertificates(run)
+	f.logReady()
 	return nil
 }
 
-func (m *member) apiConfig(tokens *auth.JWT, gatherer prometheus.Gatherer) api.Config {
+func (f *frontend) apiConfig(tokens *auth.JWT, gatherer prometheus.Gatherer) api.Config {
 	return api.Config{
-		Node:                m.nodeForClients(),
-		Machine:             m.machine,
-		Hub:                 m.hub,
-		LeaseKeeper:         m.keeper,
-		ClusterID:           m.Dir.ClusterID(),
-		MemberID:            m.Dir.MemberID(),
-		Version:             m.version,
-		Members:             m.members,
-		ForwardToLeader:     m.keeper.forwardToLeader,
-		OtherActivity:       m.activity.ofOthers,
-		EstimateRemaining:   m.keeper.estimateRemaining,
-		Passwords:           m.passwords,
+		Node:                f.nodeForClients(),
+		Machine:             f.view.Machine,
+		Hub:                 f.hub,
+		LeaseKeeper:         f.services.keeper,
+		ClusterID:           f.tasks.Dir.ClusterID(),
+		MemberID:            f.tasks.Dir.MemberID(),
+		Version:             f.tasks.version,
+		Members:             f.services.members,
+		ForwardToLeader:     f.services.keeper.forwardToLeader,
+		OtherActivity:       f.activity.ofOthers,
+		EstimateRemaining:   f.services.keeper.estimateRemaining,
+		Passwords:           f.passwords,
 		JWT:                 tokens,
-		Standing:            m.initialStanding(),
-		Limits:              m.limits(),
-		EventBytes:          m.steps.EventBytes,
-		NetworkOptions:      keepaliveOptions(m.Config()),
-		MinLeaseTTL:         m.Config().MinLeaseTTL(),
-		RequestTimeout:      m.Config().RequestTimeout(),
-		StreamWorkers:       m.steps.StreamWorkers,
-		ReserveSpace:        m.guard.AdmitWrite,
-		DiskHasSpace:        m.guard.HasSpace,
-		ShortMembers:        m.guard.Blocking,
-		Deletes:             m.guard.Deletes(),
-		AuthorizeSocketUser: listen.AuthorizeSocketUser(m.Listeners.SocketPath(), os.Getuid()),
-		Hangs:               m.liveness.hangs,
-		PartialStatus:       m.adminServer.PartialStatus,
-		RegisterAdmin:       api.LogAdministration(m.Log, m.registerAdmin),
-		Tracer:              m.tracing.Tracer(),
-		Logger:              m.Log,
-		Registerer:          m.Registry,
+		Standing:            f.initialStanding(),
+		Limits:              f.limits(),
+		EventBytes:          f.tasks.steps.EventBytes,
+		NetworkOptions:      keepaliveOptions(f.tasks.Config()),
+		MinLeaseTTL:         f.tasks.Config().MinLeaseTTL(),
+		RequestTimeout:      f.tasks.Config().RequestTimeout(),
+		StreamWorkers:       f.tasks.steps.StreamWorkers,
+		ReserveSpace:        f.services.guard.AdmitWrite,
+		DiskHasSpace:        f.services.guard.HasSpace,
+		ShortMembers:        f.services.guard.Blocking,
+		Deletes:             f.services.guard.Deletes(),
+		AuthorizeSocketUser: listen.AuthorizeSocketUser(f.tasks.Listeners.SocketPath(), os.Getuid()),
+		Hangs:               f.liveness.hangs,
+		PartialStatus:       f.admin.server.PartialStatus,
+		RegisterAdmin:       api.LogAdministration(f.tasks.Log, f.admin.register),
+		Tracer:              f.tracing.Tracer(),
+		Logger:              f.tasks.Log,
+		Registerer:          f.tasks.Registry,
 		Gatherer:            gatherer,
-		Snapshot:            m.backups.Snapshot,
-		LoadRevocations:     m.pki.LoadRevocations,
-		CertificateRevoked:  m.pki.RevokedClient,
-		AdmitOutside:        m.port.Admit,
-		OnRefusedConnection: m.onRefusedClient,
+		Snapshot:            f.services.backups.Snapshot,
+		LoadRevocations:     f.certificates.authority.LoadRevocations,
+		CertificateRevoked:  f.certificates.authority.RevokedClient,
+		AdmitOutside:        f.certificates.port.Admit,
+		OnRefusedConnection: f.onRefusedClient,
 	}
 }
 
-func (m *member) logReady() {
-	open := m.Listeners.Status()
-	attrs := []any{"name", m.Config().Name}
+func (f *frontend) nodeForClients() api.Node {
+	if f.facts.Yielded {
+		return leaderless{f.view.Node}
+	}
+	return f.view.Node
+}
+
+func (f *frontend) onRefusedClient(reason, remote string, err error) {
+	f.monitor.Refused(reason, remote, err)
+	auditRefused(f.certificates.authority, listen.Client)(reason, remote, err)
+}
+
+// shutdown stops serving. It cancels the requests that are still in flight when ctx is done.
+func (f *frontend) shutdown(ctx context.Context) {
+	if f.server != nil {
+		f.server.Stop(ctx)
+		f.replaceAccessLog(nil)
+	}
+	if f.tracing != nil {
+		f.tracing.Close(ctx, f.tasks.stopTimeout/4) // after the last request
+	}
+	if f.ca != nil {
+		f.ca.Close()
+	}
+}
+
+func (f *frontend) logReady() {
+	open := f.tasks.Listeners.Status()
+	attrs := []any{"name", f.tasks.Config().Name}
 	for _, l := range []struct{ name, address string }{{"peer", open.Peer}, {"ca", open.Ca}} {
 		if l.address != "" {
 			attrs = append(attrs, l.name, l.address)
 		}
 	}
-	for _, l := range m.Listeners.Named(listen.Metrics) {
+	for _, l := range f.tasks.Listeners.Named(listen.Metrics) {
 		attrs = append(attrs, "metrics", l.Addr())
 	}
-	attrs = append(attrs, "socket", m.Listeners.SocketPath(), "client", m.Listeners.Named(listen.Client)[0].Addr())
-	m.Log.Info("ready", attrs...)
-	if m.IsTrial() { // test rigs wait for this line of etcd
-		m.Log.Info("ready to serve client requests")
+	attrs = append(attrs, "socket", f.tasks.Listeners.SocketPath())
+	attrs = append(attrs, "client", f.tasks.Listeners.Named(listen.Client)[0].Addr())
+	f.tasks.Log.Info("ready", attrs...)
+	if f.tasks.IsTrial() { // test rigs wait for this line of etcd
+		f.tasks.Log.Info("ready to serve client requests")
 	}
 }
 
@@ -146,33 +208,35 @@ func parseAuthToken(c *settings.Config) (*auth.JWT, error) {
 	return tokens, nil
 }
 
-func (m *member) serveOn(run context.Context, name string, l *listen.Listener) {
-	if m.shunsNetwork() && name != listen.Metrics {
-		m.refuseConnections(run, name, l)
+func (f *frontend) serveOn(run context.Context, name string, l *listen.Listener) {
+	if f.facts.Yielded && name != listen.Metrics {
+		f.tasks.refuseConnections(run, name, l)
 		return
 	}
 	switch name {
 	case listen.Client:
-		if m.IsTrial() {
-			m.serveUntilRetired(run, name, l, m.server.ServePlaintext)
+		if f.tasks.IsTrial() {
+			f.tasks.serveUntilRetired(run, name, l, f.server.ServePlaintext)
 			return
 		}
-		m.serveUntilRetired(run, name, l, func(l net.Listener) error { return m.server.ServeTLS(l, m.port.TLS()) })
+		f.tasks.serveUntilRetired(run, name, l, func(l net.Listener) error {
+			return f.server.ServeTLS(l, f.certificates.port.TLS())
+		})
 	case listen.Peer:
-		m.peers.AddListener(l.Borrow())
+		f.view.Peers.AddListener(l.Borrow())
 	case listen.CA:
-		m.Supervise(run, "listener "+name, func(ctx context.Context) error { return m.ca.Serve(ctx, l.Borrow()) })
+		f.tasks.Supervise(run, "listener "+name, func(ctx context.Context) error { return f.ca.Serve(ctx, l.Borrow()) })
 	case listen.Metrics:
-		m.serveMetrics(run, l, m.server.ServeMetrics)
+		f.tasks.serveMetrics(run, l, f.server.ServeMetrics)
 	}
 }
 
-func (m *member) limits() api.Limits {
-	c := m.Config()
+func (f *frontend) limits() api.Limits {
+	c := f.tasks.Config()
 	return api.Limits{
 		MaxRequestBytes: int(c.MaxRequestBytes), MaxTxnOps: int(c.MaxTxnOps),
 		WatchProgressInterval: c.WatchProgressInterval, QuotaBytes: max(c.QuotaBytes, 0),
-		MemoryBytes: m.memoryBytes, MetricsUsers: int(c.MetricsUsers),
+		MemoryBytes: f.storage.memoryBytes, MetricsUsers: int(c.MetricsUsers),
 	}
 }
 
@@ -187,11 +251,6 @@ func keepaliveOptions(c *settings.Config) []grpc.ServerOption {
 		PermitWithoutStream: c.KeepaliveIdlePings == "allow",
 	}
 	return []grpc.ServerOption{grpc.KeepaliveParams(pings), grpc.KeepaliveEnforcementPolicy(policy)}
-}
-
-func (m *member) openTracing(ctx context.Context) (err error) {
-	m.tracing, err = tracing.Open(ctx, m.Config(), m.version, m.Dir.MemberID(), m.Log)
-	return err
 }
 
 // openAccessLog opens the log that the settings name; it is nil without one. A reload
@@ -212,10 +271,10 @@ func openAccessLog(c *settings.Config, log *slog.Logger) (*accesslog.Log, error)
 }
 
 // replaceAccessLog makes the server use another log, or none, and closes the one before.
-func (m *member) replaceAccessLog(next *accesslog.Log) {
-	m.server.SetAccessLog(next)
-	if err := m.accessLog.Close(); err != nil {
-		m.Log.Warn("cannot close the access log", "err", err)
+func (f *frontend) replaceAccessLog(next *accesslog.Log) {
+	f.server.SetAccessLog(next)
+	if err := f.accessLog.Close(); err != nil {
+		f.tasks.Log.Warn("cannot close the access log", "err", err)
 	}
-	m.accessLog = next
+	f.accessLog = next
 }

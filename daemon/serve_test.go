@@ -76,7 +76,7 @@ func TestUser_LogsInAtEveryMember(t *testing.T) {
 		responded[r.Header.MemberId] = true
 	}
 	for _, m := range members { // as after a restart, or a checkpoint
-		m.member().machine.Tokens().Clear()
+		m.member().storage.machine.Tokens().Clear()
 	}
 	for range 2 * len(members) {
 		if _, err := root.Put(testContext(t), "b", "2"); err != nil {

@@ -8,17 +8,15 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/cleatd/cleat/daemon/internal/diagnosis"
-	"github.com/cleatd/cleat/daemon/internal/logqueue"
-	"github.com/cleatd/cleat/daemon/internal/process"
+	"github.com/cleatd/cleat/daemon/process"
+	"github.com/cleatd/cleat/internal/state"
 	"github.com/cleatd/cleat/kv"
-	"github.com/cleatd/cleat/state"
 )
 
 // setup has the Options that only this package needs, with their defaults.
 type setup struct {
 	level        *slog.LevelVar
-	logs         *logqueue.Handler // that of the process's logger
+	logs         *process.LogQueue // that of the process's logger
 	embedded     bool
 	initIfEmpty  bool
 	version      string
@@ -29,7 +27,7 @@ type setup struct {
 	steps        Steps
 }
 
-func newSetup(o Options, logs *logqueue.Handler) *setup {
+func newSetup(o Options, logs *process.LogQueue) *setup {
 	return &setup{
 		level:        o.Level,
 		logs:         logs,
@@ -78,7 +76,7 @@ type step struct {
 	do   func() error
 }
 
-func runSteps(p *process.Process, advisor func() diagnosis.Advisor, steps []step) error {
+func runSteps(p *process.Process, advisor func() process.Advisor, steps []step) error {
 	for _, s := range steps {
 		p.StartProgress.SetStep(s.name)
 		if err := s.do(); err != nil {

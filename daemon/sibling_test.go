@@ -18,11 +18,12 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/doctor"
+	"github.com/cleatd/cleat/daemon/restore"
 )
 
 // lostCluster runs a cluster with the key k, and stops it. It returns its settings, a snapshot
 // and its cluster key.
-func lostCluster(t *testing.T, names ...string) ([]Options, RestoreOptions) {
+func lostCluster(t *testing.T, names ...string) ([]Options, restore.Options) {
 	t.Helper()
 	options := equalOptions(t, names...)
 	members := startTogether(t, options)
@@ -31,7 +32,7 @@ func lostCluster(t *testing.T, names ...string) ([]Options, RestoreOptions) {
 	members[0].has("k")
 	key, err := os.ReadFile(filepath.Join(options[0].Config.DataDir, "pki", "cluster.key"))
 	must(t, err)
-	r := RestoreOptions{File: members[0].backup(), ClusterKey: key}
+	r := restore.Options{File: members[0].backup(), ClusterKey: key}
 	for _, m := range members {
 		_ = m.shutdown() // the last members cannot transfer leadership
 	}
@@ -53,7 +54,7 @@ func (m *testMember) awaitRegistered(n int) {
 }
 
 // restoredAt returns the settings of a machine with a restored directory, and without join.
-func restoredAt(t *testing.T, o Options, r RestoreOptions) Options {
+func restoredAt(t *testing.T, o Options, r restore.Options) Options {
 	t.Helper()
 	o.Config.DataDir, o.Config.Join, o.Config.ClusterTokenFile = filepath.Join(shortDir(t), "data"), nil, ""
 	_, err := Restore(o, r)
@@ -65,7 +66,7 @@ func restoredAt(t *testing.T, o Options, r RestoreOptions) Options {
 func (m *testMember) hasYielded(to *testMember) {
 	m.t.Helper()
 	m.awaitFinding(doctor.Fault, "also restored at "+to.d.process.Config().ListenPeer)
-	if line, notices := m.member().statusText(), m.member().salvageNotices(); !strings.HasPrefix(line, "yielded to another restored member") || notices != nil {
+	if line, notices := m.member().statusText(), salvageNotices(m.member().facts); !strings.HasPrefix(line, "yielded to another restored member") || notices != nil {
 		m.t.Errorf("its status is %q, with the notices %v", line, notices)
 	}
 	if _, err := m.client.Put(clientv3.WithRequireLeader(testContext(m.t)), "lost", "x"); err == nil {
@@ -85,7 +86,7 @@ func (m *testMember) hasYielded(to *testMember) {
 // The subtests share a snapshot, which takes a cluster of three.
 func TestSiblings_AtMostOneServes(t *testing.T) {
 	old, backup := lostCluster(t, "one", "two", "three")
-	withoutKey := RestoreOptions{File: backup.File}
+	withoutKey := restore.Options{File: backup.File}
 
 	t.Run("one of those that start together serves, and a second restore replaces it", func(t *testing.T) {
 		var options []Options

@@ -24,9 +24,9 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/cleatd/cleat/internal/testsupport/unraced"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
+	"github.com/cleatd/cleat/test/support/unraced"
 )
 
 var soakSteps = flag.Int("soak", 100, "how many steps each workload of the soak test runs; heap growth fails it from 20000 on")
@@ -54,7 +54,10 @@ func TestSoak_HeapDoesNotGrow(t *testing.T) {
 		"watches": soakWatches, "reads": soakReads, "connections": soakConnections,
 	} {
 		t.Run(name, func(t *testing.T) {
-			members := startThreeWith(t, (*Options).useSmallCaches)
+			members := startThreeWith(t, func(o *Options) {
+				o.keepLeader()
+				o.useSmallCaches()
+			})
 			members[0].fill(300, 16)
 			if *soakSteps < minSoakSteps {
 				runSoakPhase(t, members, step, 0, *soakSteps)
@@ -114,7 +117,7 @@ func runSoakPhase(t *testing.T, members []*testMember, step soakStep, from, to i
 		if _, err := m.client.Get(t.Context(), "phase"); err != nil { // it has applied the compaction
 			t.Fatal(err)
 		}
-		<-m.member().machine.CompactionDone(r.Header.Revision)
+		<-m.member().storage.machine.CompactionDone(r.Header.Revision)
 	}
 }
 

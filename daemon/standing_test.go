@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // A full disk keeps the member behind for as long as the test wants.
@@ -34,7 +34,7 @@ func TestStanding_AMemberThatIsFarBehindTakesNoClientsUntilItHasCaughtUp(t *test
 	stalled.d.process.Reserve.Set(0)
 	disks[2].size.Store(0)
 	testprocess.Eventually(t, "the member stalls", func() error {
-		if s := stalled.member().guard.Status(); !s.GetStalled() {
+		if s := stalled.member().services.guard.Status(); !s.GetStalled() {
 			return errors.Join(m.put("large", 2*fakeValue), fmt.Errorf("its status is %v", s))
 		}
 		return nil

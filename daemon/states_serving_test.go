@@ -26,9 +26,10 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/datadir"
-	"github.com/cleatd/cleat/daemon/internal/lifecycle"
-	"github.com/cleatd/cleat/daemon/internal/salvage"
+	"github.com/cleatd/cleat/daemon/datadir"
+	"github.com/cleatd/cleat/daemon/lifecycle"
+	"github.com/cleatd/cleat/daemon/repair"
+	"github.com/cleatd/cleat/daemon/restore"
 )
 
 // entryPoints are the ways in which data leaves a machine, in the order of the columns in
@@ -117,7 +118,7 @@ func TestStates_HaveARowForEachEntryPoint(t *testing.T) {
 // listenerConstants returns the exported constants that are declared together with listen.Socket.
 func listenerConstants(t *testing.T) []string {
 	t.Helper()
-	file, err := parser.ParseFile(token.NewFileSet(), "internal/listen/listen.go", nil, 0)
+	file, err := parser.ParseFile(token.NewFileSet(), "listen/listen.go", nil, 0)
 	must(t, err)
 	for _, declaration := range file.Decls {
 		var names []string
@@ -174,8 +175,8 @@ func (s *site) check(t *testing.T, row servingRow) {
 func (s *site) run(t *testing.T, d *Daemon, want lifecycle.State) {
 	m, isMember := d.role.(*member)
 	running := runMember(t, s.Options, d)
-	if isMember && m.state != want {
-		t.Errorf("the member is %v", m.state)
+	if isMember && m.facts.State() != want {
+		t.Errorf("the member is %v", m.facts.State())
 	}
 	if s.empty {
 		s.client = running.issue()
@@ -324,7 +325,7 @@ func (s *site) connectAsPeer(ctx context.Context) error {
 }
 
 func (s *site) recoverCopy(context.Context) error {
-	r, err := Recover(s.toRecover, RecoverOptions{})
+	r, err := Recover(s.toRecover, restore.RecoverOptions{})
 	if err != nil {
 		return err
 	}
@@ -334,7 +335,7 @@ func (s *site) recoverCopy(context.Context) error {
 // salvageCopy succeeds if the report calls the snapshot whole.
 func (s *site) salvageCopy(ctx context.Context) error {
 	dir := s.toSalvage.Config.DataDir
-	r, err := salvage.Run(context.WithoutCancel(ctx), dir, dir+".db")
+	r, err := repair.Salvage(context.WithoutCancel(ctx), dir, dir+".db")
 	if err != nil {
 		return err
 	}

@@ -12,10 +12,10 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/cluster"
-	"github.com/cleatd/cleat/daemon/internal/datadir"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
-	"github.com/cleatd/cleat/state"
+	"github.com/cleatd/cleat/daemon/cluster"
+	"github.com/cleatd/cleat/daemon/datadir"
+	"github.com/cleatd/cleat/internal/state"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // origins has the clusters from which the rows of servingTable get their data directories.
@@ -69,7 +69,7 @@ func newOrigins(t *testing.T) *origins {
 func (m *testMember) awaitCRL() {
 	m.t.Helper()
 	testprocess.Eventually(m.t, "a CRL", func() error {
-		_, err := m.member().pki.CRL("")
+		_, err := m.member().certificates.authority.CRL("")
 		return err
 	})
 }
@@ -81,7 +81,7 @@ func (o *origins) newSite(t *testing.T) *site {
 	c.RepairsPerDay, c.BackupTo = 0, filepath.Join(shortDir(t), "backups")
 	c.BackupRecipients = plaintext
 	for _, address := range []*string{&c.ListenCA, &c.ListenMetrics, &c.ListenAgent} {
-		*address = testprocess.FreeAddress(t, 24_000)
+		*address = testprocess.FreeAddress(t)
 	}
 	c.ListenAgent = "root@" + c.ListenAgent
 	mkdir(t, c.DataDir)
@@ -141,7 +141,7 @@ func (o *origins) loadingSite(t *testing.T) *site {
 	s := o.newCluster(t)
 	m := startMember(t, s.Options)
 	testprocess.Eventually(t, "a source", func() error {
-		_, err := cluster.Committed(m.member().node.Propose(testContext(t), state.FollowCommand(42)))
+		_, err := cluster.Committed(m.member().consensus.node.Propose(testContext(t), state.FollowCommand(42)))
 		return err
 	})
 	must(t, m.shutdown())

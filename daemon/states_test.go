@@ -14,8 +14,8 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/datadir"
-	"github.com/cleatd/cleat/daemon/internal/lifecycle"
+	"github.com/cleatd/cleat/daemon/datadir"
+	"github.com/cleatd/cleat/daemon/lifecycle"
 )
 
 const noLog = "no log"
@@ -81,8 +81,8 @@ func checkStart(t *testing.T, o Options, want lifecycle.State, says string) {
 		return
 	}
 	m := d.role.(*member)
-	if line := m.statusText(); !strings.HasPrefix(line, says) || (m.peers != nil) != want.Replicates() {
-		t.Errorf("the member says %q and has the transport %p, want %v", line, m.peers, want)
+	if line := m.statusText(); !strings.HasPrefix(line, says) || (m.consensus.peers != nil) != want.Replicates() {
+		t.Errorf("the member says %q and has the transport %p, want %v", line, m.consensus.peers, want)
 	}
 	must(t, d.Close())
 }

@@ -5,18 +5,22 @@ package daemon
 import (
 	"fmt"
 
-	"github.com/cleatd/cleat/daemon/internal/cluster"
+	"github.com/cleatd/cleat/daemon/cluster"
+	"github.com/cleatd/cleat/daemon/disk"
+	"github.com/cleatd/cleat/daemon/lifecycle"
+	"github.com/cleatd/cleat/daemon/process"
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/raft"
 )
 
-func (m *member) statusText() string {
-	members := m.node.Members()
-	role := roleText(m.view, members, m.Dir.Joined() != nil)
-	if state := m.facts.Status(); state != "" {
+// memberStatusText returns the line that systemctl status shows for a member.
+func memberStatusText(p *process.Process, facts lifecycle.Facts, v cluster.View, guard *disk.Guard) string {
+	members := v.Node.Members()
+	role := roleText(v, members, p.Dir.Joined() != nil)
+	if state := facts.Status(); state != "" {
 		role = state + ", member"
 	}
-	parts := []string{role + " of cluster " + hexid.Padded(m.Dir.ClusterID())}
+	parts := []string{role + " of cluster " + hexid.Padded(p.Dir.ClusterID())}
 	voters := 0
 	for _, server := range members {
 		if !server.Learner {
@@ -26,17 +30,17 @@ func (m *member) statusText() string {
 	if count := fmt.Sprintf("%d members, %d voters", len(members), voters); len(members) > 1 {
 		parts = append(parts, count)
 	}
-	if !m.Reserve.Enough() {
+	if !p.Reserve.Enough() {
 		parts = append(parts, "writes are refused: free disk space is below reserve-bytes")
-	} else if !m.guard.HasSpace() {
+	} else if !guard.HasSpace() {
 		parts = append(parts, "writes are refused: the disk has no space for a Pebble compaction")
-	} else if len(m.guard.Blocking()) > 0 {
+	} else if len(guard.Blocking()) > 0 {
 		parts = append(parts, "writes are refused: other members have no disk space")
 	}
-	if raised, _ := m.guard.OwnNoSpaceAlarm(); raised {
+	if raised, _ := guard.OwnNoSpaceAlarm(); raised {
 		parts = append(parts, "writes are refused: the storage quota is exceeded")
 	}
-	return m.StatusLine(parts)
+	return p.StatusLine(parts)
 }
 
 func roleText(v cluster.View, members []raft.Member, joined bool) string {

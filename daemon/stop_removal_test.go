@@ -12,7 +12,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/internal/backoff"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 func TestClose_SucceedsIfTheQuorumIsLostDuringARemoval(t *testing.T) {
@@ -38,14 +38,14 @@ func TestClose_SucceedsIfTheQuorumIsLostDuringARemoval(t *testing.T) {
 		}
 	}()
 	testprocess.Eventually(t, "the removal has begun", func() error {
-		if len(two.member().view.MemberIDs()) != 2 {
+		if len(two.member().view.get().MemberIDs()) != 2 {
 			return errors.New("three members")
 		}
 		return nil
 	})
 	must(t, two.shutdown())
 	testprocess.Eventually(t, "the quorum is lost", func() error {
-		if one.member().node.Status().Leader != 0 {
+		if one.member().consensus.node.Status().Leader != 0 {
 			return errors.New("there is a leader")
 		}
 		return nil

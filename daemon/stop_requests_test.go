@@ -15,7 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/listen"
 )
 
 // Pebble panics at a read after Close, so each server must wait for its handlers, even after
@@ -88,9 +88,9 @@ func (m *testMember) stopDuring(request func(context.Context), stall time.Durati
 		case <-stopped:
 		case <-time.After(stall):
 		}
-		err := errors.New("the member has no node or no store")
-		if running.node != nil && running.store != nil {
-			_, err = running.store.LiveFiles()
+		err := errors.New("the member has closed its store")
+		if running.storage.store != nil {
+			_, err = running.storage.store.LiveFiles()
 		}
 		used <- err
 		return 0

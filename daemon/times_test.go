@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
-	"github.com/cleatd/cleat/state"
+	"github.com/cleatd/cleat/internal/state"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // awaitTimed waits until the member's newest revision has its final time, and returns
@@ -20,14 +20,14 @@ import (
 func (m *testMember) awaitTimed() (origins []state.Origin) {
 	m.t.Helper()
 	testprocess.Eventually(m.t, "all revisions have times", func() error {
-		last, err := m.member().machine.LastTimed()
-		if revision := m.member().store.Revision(); err == nil && last < revision {
+		last, err := m.member().storage.machine.LastTimed()
+		if revision := m.member().storage.store.Revision(); err == nil && last < revision {
 			err = fmt.Errorf("revision %d of %d", last, revision)
 		}
 		return err
 	})
-	lookup := m.member().machine.Origins(time.Time{})
-	for revision := int64(2); revision <= m.member().store.Revision(); revision++ {
+	lookup := m.member().storage.machine.Origins(time.Time{})
+	for revision := int64(2); revision <= m.member().storage.store.Revision(); revision++ {
 		origin, err := lookup.Of(revision)
 		if err != nil {
 			m.t.Fatal(err)
@@ -60,12 +60,12 @@ func TestTimes_ContinueUnderANewLeader(t *testing.T) {
 func TestTimes_FollowAChangeWithoutARevision(t *testing.T) {
 	m := startMember(t, usedOptions(t))
 	m.awaitTimed()
-	before := m.member().machine.Head().Index
+	before := m.member().storage.machine.Head().Index
 	_, err := m.client.RoleAdd(testContext(t), "reader")
 	must(t, err)
 	testprocess.Eventually(t, "a time follows the role in the log", func() error {
 		added := false
-		for e, err := range m.member().node.AppliedEntries(before) {
+		for e, err := range m.member().consensus.node.AppliedEntries(before) {
 			if err != nil {
 				return err
 			}

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 func TestStatus_ReportsAnUnrestrictedNetwork(t *testing.T) {
@@ -33,7 +33,7 @@ func TestActivity_CountsAConnectionWithoutRequests(t *testing.T) {
 	must(t, err)
 	defer conn.Close()
 	testprocess.Eventually(t, "the connection is reported", func() error {
-		own := m.member().server.OwnActivity(&admin.OwnReportRequest{Report: &admin.ReportRequest{Counters: true}})
+		own := m.member().frontend.server.OwnActivity(&admin.OwnReportRequest{Report: &admin.ReportRequest{Counters: true}})
 		connected := func(c *admin.ClientActivity) bool { return c.Connections == 1 && c.Client.Address == "127.0.0.1" }
 		return want(slices.ContainsFunc(own.Clients, connected), true)
 	})

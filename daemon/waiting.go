@@ -10,16 +10,15 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/cleatd/cleat/agent"
-	"github.com/cleatd/cleat/daemon/internal/credential"
-	"github.com/cleatd/cleat/daemon/internal/diagnosis"
-	"github.com/cleatd/cleat/daemon/internal/lifecycle"
-	"github.com/cleatd/cleat/daemon/internal/listen"
-	"github.com/cleatd/cleat/daemon/internal/process"
-	"github.com/cleatd/cleat/daemon/internal/repair/standin"
-	"github.com/cleatd/cleat/daemon/internal/waiting"
-	"github.com/cleatd/cleat/daemon/replica"
+	"github.com/cleatd/cleat/daemon/agent"
+	"github.com/cleatd/cleat/daemon/cluster"
+	"github.com/cleatd/cleat/daemon/credential"
+	"github.com/cleatd/cleat/daemon/lifecycle"
+	"github.com/cleatd/cleat/daemon/listen"
+	"github.com/cleatd/cleat/daemon/process"
+	"github.com/cleatd/cleat/daemon/repair"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/daemon/waiting"
 	"github.com/cleatd/cleat/kv"
 )
 
@@ -27,7 +26,7 @@ import (
 type waitingRole struct {
 	*tasks
 	server  *waiting.Server
-	standIn *standin.StandIn // nil unless the machine has a corrupt member
+	standIn *repair.StandIn // nil unless the machine has a corrupt member
 }
 
 func (d *Daemon) newWaitingRole(ctx context.Context) (_ *waitingRole, run context.Context) {
@@ -51,7 +50,7 @@ func (d *Daemon) startWaiting(ctx context.Context, facts lifecycle.Facts, refusa
 		} else {
 			w.server.Announce(idle)
 		}
-		faults := newWaitingFaults(w.server.Check())
+		faults := newWaitingFaults(w.server.Problem().Check)
 		if facts.LoggedOut || to.AgentToken != "" { // agents have an alert of their own
 			faults = newAgentFaults(func() int { return 1 })
 		}
@@ -82,23 +81,23 @@ func (d *Daemon) repairInstead(ctx context.Context, refusal error) error {
 	d.process.Fail(refusal) // a failed store may block the shutdown
 	closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), d.stopTimeout)
 	defer cancel()
-	err := d.shutdownToRestart(closing, standin.RestartReason)
+	err := d.shutdownToRestart(closing, repair.RestartReason)
 	abandoned := d.role == nil
 	onlyStoreFailed := errors.Is(err, kv.ErrFailed) && !abandoned // as a corrupt one may
 	if err != nil && !onlyStoreFailed {
 		return err
 	}
 	_ = d.process.TakeFatal() // an error of the stopped member
-	return d.startRepair(ctx, diagnosis.CauseOf(refusal))
+	return d.startRepair(ctx, process.CauseOf(refusal))
 }
 
 // startRepair runs a machine whose member is corrupt. cause is nil if the member was removed.
 func (d *Daemon) startRepair(ctx context.Context, cause error) error {
 	w, run := d.newWaitingRole(ctx)
 	w.server = waiting.NewForRepair(w.Tasks, w.version)
-	w.standIn = standin.New(run, w.Tasks, w.server)
+	w.standIn = repair.NewStandIn(run, w.Tasks, w.server)
 	serve := func() error {
-		w.serve(run, newWaitingFaults(w.server.Check()))
+		w.serve(run, newWaitingFaults(w.server.Problem().Check))
 		w.standIn.Serve(run)
 		return nil
 	}
@@ -120,7 +119,7 @@ func (w *waitingRole) serve(run context.Context, faults prometheus.Collector) {
 func (w *waitingRole) statusText() string { return w.server.StatusText() }
 
 // applyProgress never shows a hang, because no log is open.
-func (w *waitingRole) applyProgress() replica.Progress { return replica.Progress{} }
+func (w *waitingRole) applyProgress() cluster.Progress { return cluster.Progress{} }
 
 // takesEffect says when a changed setting applies. No member runs, so most apply at once, to the member
 // that follows. A repair keeps the addresses under which the cluster knows its member.

@@ -19,10 +19,10 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/listen"
+	"github.com/cleatd/cleat/daemon/listen"
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/reason"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 func (m *testMember) init(r *admin.InitRequest) error {
@@ -83,7 +83,7 @@ func TestWaiting_HasNoKeyBeforeItHasReachedItsCluster(t *testing.T) {
 func TestWaiting_ReloadAppliesToTheMemberThatFollows(t *testing.T) {
 	o := withoutCluster(testOptions(t, shortDir(t)))
 	next := o.Config
-	next.Name, next.ListenMetrics = "renamed", testprocess.FreeAddress(t, 24_000)
+	next.Name, next.ListenMetrics = "renamed", testprocess.FreeAddress(t)
 	o.Reload = func() (settings.Config, error) { return next, nil }
 	m := startMember(t, o)
 	_, err := m.adminClient().Reload(testContext(t), new(admin.ReloadRequest))

@@ -11,7 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/cleatd/cleat/internal/backoff"
-	"github.com/cleatd/cleat/kv/internal/eventcache"
+	"github.com/cleatd/cleat/kv/internal/cache"
 	"github.com/cleatd/cleat/kv/internal/keyset"
 )
 
@@ -20,26 +20,26 @@ import (
 type Batch struct {
 	store       *Store
 	batch       *pebble.Batch
-	history     *pebble.Batch // the history's part of batch, see storeVersion
+	history     *pebble.Batch // history entries, which Commit adds to batch; see storeVersion
 	tables      *pebble.Batch // writes to side tables, which the batch can read back; nil before the first one
-	revision    int64         // after the batch's transactions so far
-	compacted   int64         // after the batch's compactions so far
-	events      []eventcache.Event
+	revision    int64         // the store's revision after the batch's transactions so far
+	compacted   int64         // the compact revision after the batch's compactions so far
+	events      []cache.Event
 	compactions []*compaction
 	replayed    revision // the last change of Replay; zero without one
 	incomplete  bool     // the replayed history lacks changes, or the events are too many to cache
 	uncountable bool     // the events do not tell which keys were created and deleted
-	txns        int      // with more than one change or range, for the metrics
+	txns        int      // counts the writing transactions with more than one change or range
 	err         error    // the first disk error; Commit returns it
-	upgraded    bool     // see Upgrade
+	format      int64    // see Upgrade
 	saved       int64    // see metaSaved
 	committed   bool
 
 	// See largedelete.go.
 	arena             *keyset.Arena // nil before the first list of keys
-	deletedKeys       int64         // in all lists
-	deletedBytes      int           // about what they write
-	smallDeletedBytes int           // the part of that which is in batch
+	deletedKeys       int64         // the number of keys in all lists
+	deletedBytes      int           // the estimated size of their tombstones
+	smallDeletedBytes int           // the part of deletedBytes that is written through batch
 	removed           *removedItems
 }
 
@@ -62,17 +62,17 @@ func (b *Batch) largeBytes() int {
 func (s *Store) NewBatch() *Batch {
 	return &Batch{
 		store: s, batch: s.db.NewBatch(), history: s.db.NewBatch(),
-		revision: s.Revision(), compacted: s.Compacted(), upgraded: s.upgraded.Load(), saved: s.saved.Load(),
+		revision: s.Revision(), compacted: s.Compacted(), format: s.format.Load(), saved: s.saved.Load(),
 	}
 }
 
-// Upgrade lets this batch and all later ones store compressed values, and checksums in the
-// history. Existing data stays as it is. Versions of the program that lack this method
-// refuse the store and its checkpoints from then on.
-func (b *Batch) Upgrade() {
-	if !b.upgraded {
-		b.upgraded = true
-		b.setMeta(metaFormat, upgradedFormat)
+// Upgrade lets this batch and all later ones write a format, if the store does not have a newer
+// one. Existing data stays as it is. Versions of the program that lack the format refuse the
+// store and its checkpoints from then on.
+func (b *Batch) Upgrade(format int64) {
+	if format > b.format {
+		b.format = format
+		b.setMeta(metaFormat, uint64(format))
 	}
 }
 
@@ -200,7 +200,7 @@ func (b *Batch) Commit(applied uint64) error {
 		return s.db.Fail(err)
 	}
 	b.committed = true
-	s.upgraded.Store(b.upgraded)
+	s.format.Store(b.format)
 	s.saved.Store(b.saved)
 	s.batchReader.committed()
 	s.applied.Store(applied)
@@ -224,7 +224,6 @@ func (b *Batch) Commit(applied uint64) error {
 	if delay := s.db.Throttle.Delay(b.Size()); delay > 0 {
 		time.Sleep(delay)
 		s.metrics.throttled.Add(delay.Seconds())
-		s.metrics.rested.Add(delay.Seconds())
 	}
 	return nil
 }
@@ -253,14 +252,15 @@ func (b *Batch) cacheEvents() {
 	if b.uncountable {
 		s.events.MarkUncountable(b.revision)
 	}
+	s.events.Resize(s.db.Growth.Scale(firstEventCache))
 	s.events.Append(b.events, b.revision)
 }
 
-// A large batch keeps Pebble and the caches busy for seconds, in which no keys
-// can be counted: 1.5 million deleted keys took 15 s on a busy machine.
+// Committing a large batch keeps Pebble and the caches busy for seconds, without any progress that
+// could be counted: 1.5 million deleted keys took 15 s on a busy machine.
 const (
 	largeCommit        = 10_000                // entries
-	commitTimePerEntry = 20 * time.Microsecond // four times what they took there
+	commitTimePerEntry = 20 * time.Microsecond // four times the time per entry in that measurement
 	commitStepInterval = 10 * time.Millisecond
 )
 

@@ -28,21 +28,24 @@ type batchReader struct {
 
 	iter        diskIter // zero until the batch's first look-up in Pebble
 	pending     map[string]codec.Versions
-	pendingKeys pendingKeys // of pending
-	mostPending int         // the most keys that this map has held
+	pendingKeys pendingKeys // the keys of pending, in order
+	mostPending int         // the highest number of keys that pending has held
 	deletes     *largeDeletes
 
-	// The last look-up of the open batch that reached committed data. A compare-and-swap repeats it.
-	lastKey  []byte // empty: none
-	lastHead codec.Stored
+	// These cache the open batch's last look-up of committed data. A compare-and-swap looks up its key
+	// twice. So does a request for the previous value, because the size of that value is measured
+	// first.
+	lastKey      []byte // empty: none
+	lastRecord   codec.Stored
+	lastHeadOnly bool
 
 	prefetched prefetched // outlasts the batch
 
 	seek []byte // buffer for keys
 }
 
-// A map never shrinks, and each commit goes through all of it. So it is not reused after
-// more than maxPending keys, or when it is maxPendingSlack times as large as needed.
+// A Go map never shrinks, and each commit iterates over all of pending. So that map is not reused
+// after more than maxPending keys, or when it is maxPendingSlack times as large as needed.
 const (
 	maxPending      = 4096
 	maxPendingSlack = 64
@@ -88,12 +91,12 @@ func (b *batchReader) latest(key []byte, headOnly bool) (codec.Stored, error) {
 	if head, known := b.prefetched[string(key)]; known && headOnly {
 		return head, nil
 	}
-	if headOnly && len(key) > 0 && bytes.Equal(key, b.lastKey) {
-		return b.lastHead, nil
+	if (headOnly || !b.lastHeadOnly) && len(key) > 0 && bytes.Equal(key, b.lastKey) {
+		return b.lastRecord, nil
 	}
 	record, err := b.latestCommitted(key, headOnly)
 	if err == nil {
-		b.lastKey, b.lastHead = append(b.lastKey[:0], key...), record
+		b.lastKey, b.lastRecord, b.lastHeadOnly = append(b.lastKey[:0], key...), record, headOnly
 	}
 	return record, err
 }
@@ -112,15 +115,16 @@ func (b *batchReader) latestCommitted(key []byte, headOnly bool) (codec.Stored, 
 	if _, exists, err := it.seekKey(b.seek); err != nil || !exists {
 		return nil, err
 	}
+	if headOnly {
+		h, err := it.head()
+		return h.record.CloneWithoutValue(), err
+	}
 	record, err := it.record()
 	if err != nil {
 		return nil, err
 	}
-	if !headOnly {
-		b.store.recordCache.AddRead(generation, key, record)
-		return bytes.Clone(record), nil
-	}
-	return record.CloneWithoutValue(), nil
+	b.store.recordCache.AddRead(generation, key, record)
+	return bytes.Clone(record), nil
 }
 
 // reserve makes room for many more pending keys at once. Growing step by step leaves more
@@ -157,7 +161,7 @@ func (b *batchReader) committed() {
 // discard prepares the reader for the next batch.
 func (b *batchReader) discard() {
 	b.closeIter()
-	b.lastKey, b.lastHead = b.lastKey[:0], nil
+	b.lastKey, b.lastRecord = b.lastKey[:0], nil
 	keys := len(b.pending)
 	b.pendingKeys, b.deletes = pendingKeys{}, nil
 	b.mostPending = max(b.mostPending, keys)

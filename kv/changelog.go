@@ -12,8 +12,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
+	"github.com/cleatd/cleat/kv/internal/cache"
 	"github.com/cleatd/cleat/kv/internal/codec"
-	"github.com/cleatd/cleat/kv/internal/eventcache"
 )
 
 // changeLog reads the history from Pebble, for watchers, hashes and the compactor.
@@ -35,35 +35,18 @@ const (
 	maxChunkBytes   = 8 << 20
 )
 
-// changesByRevision reads the changes of r in [from, to] with their records. It
-// stops between two revisions once it has about maxBytes.
-func (l changeLog) changesByRevision(r Range, from, to int64, maxBytes int) (changes []change, next int64, err error) {
-	changes, next, err = l.history(r, from, to, min(maxBytes, maxChunkBytes))
-	if err != nil {
-		return nil, 0, err
-	}
-	kept, err := l.readRecordsUpTo(changes, 2*maxBytes)
-	if err != nil {
-		return nil, 0, err
-	}
-	if len(kept) < len(changes) {
-		next = changes[len(kept)].main
-	}
-	return kept, next, nil
-}
-
 // errEnough stops a scan whose caller needs no more.
 var errEnough = errors.New("kv: enough changes")
 
 // history reads the history entries of r in [from, to], without records. It stops between
 // two revisions once it has about maxBytes, and before a later revision with very many of them.
-func (l changeLog) history(r Range, from, to int64, maxBytes int) (changes []change, next int64, err error) {
+func (l changeLog) history(r Range, from, to int64, maxBytes int, onSkip cache.Skipped) (changes []change, next int64, err error) {
 	var large int64
-	next, err = l.scanHistory(r, from, to, maxBytes, func(part []change) error {
+	next, err = l.scanSkipping(r, from, to, min(maxBytes, maxChunkBytes), onSkip, func(part []change) error {
 		changes = append(changes, part...)
 		n := len(changes) - 1
-		later := n >= eventcache.LargeEvents && changes[n].main > from
-		if later && changes[n].main == changes[n-eventcache.LargeEvents].main {
+		later := n >= cache.LargeEvents && changes[n].main > from
+		if later && changes[n].main == changes[n-cache.LargeEvents].main {
 			large = changes[n].main
 			return errEnough
 		}
@@ -75,11 +58,11 @@ func (l changeLog) history(r Range, from, to int64, maxBytes int) (changes []cha
 	return changes, next, err
 }
 
-// isLarge reports whether a revision has more than eventcache.LargeEvents changes. It is
+// isLarge reports whether a revision has more than cache.LargeEvents changes. It is
 // false after an error, which a read of the revision returns too.
 func (l changeLog) isLarge(rev int64) bool {
 	it, err := l.newIter(&pebble.IterOptions{
-		LowerBound: historyKey(revision{rev, eventcache.LargeEvents}), UpperBound: historyKey(revision{main: rev + 1}),
+		LowerBound: historyKey(revision{rev, cache.LargeEvents}), UpperBound: historyKey(revision{main: rev + 1}),
 	})
 	if err != nil {
 		return false
@@ -105,6 +88,12 @@ func (l changeLog) scanRevision(rev int64, fn func([]change) error) error {
 
 // scanHistory is history in parts, because one revision may have millions of changes.
 func (l changeLog) scanHistory(r Range, from, to int64, maxBytes int, fn func([]change) error) (next int64, err error) {
+	return l.scanSkipping(r, from, to, maxBytes, nil, fn)
+}
+
+// scanSkipping is scanHistory for a caller that may stop a scan of other keys' changes.
+func (l changeLog) scanSkipping(r Range, from, to int64, maxBytes int, onSkip cache.Skipped,
+	fn func([]change) error) (next int64, err error) {
 	it, err := l.newIter(&pebble.IterOptions{
 		LowerBound: historyKey(revision{main: from}), UpperBound: historyKey(revision{main: to + 1}),
 	})
@@ -115,14 +104,20 @@ func (l changeLog) scanHistory(r Range, from, to int64, maxBytes int, fn func([]
 	var part []change
 	partBytes := 0 // of its keys
 	keys := r.interval()
-	count, size, seen := 0, 0, int64(0)
+	count, size, skipped, seen := 0, 0, 0, int64(0)
 	for ok := it.First(); ok; ok = it.Next() {
-		c, err := it.change()
+		c, err := it.peekChange()
 		if err != nil {
 			return 0, err
 		}
 		if c.main != seen && (size >= maxBytes || count >= maxChunkChanges) {
 			return c.main, fn(part)
+		}
+		if c.main != seen && onSkip != nil && skipped >= cache.SkipStep {
+			if onSkip(skipped) {
+				return c.main, fn(part)
+			}
+			skipped = 0
 		}
 		if len(part) == maxChunkChanges || partBytes >= maxChunkBytes {
 			if err := fn(part); err != nil {
@@ -131,10 +126,13 @@ func (l changeLog) scanHistory(r Range, from, to int64, maxBytes int, fn func([]
 			part, partBytes = nil, 0
 		}
 		seen = c.main
-		if keys.Contains(c.key) {
-			part, partBytes, count = append(part, c), partBytes+len(c.key), count+1
-			size += len(c.key) + max(int(c.sum.Length), estimatedRecordBytes)
+		if !keys.Contains(c.key) {
+			skipped++
+			continue
 		}
+		c.key = bytes.Clone(c.key)
+		part, partBytes, count = append(part, c), partBytes+len(c.key), count+1
+		size += len(c.key) + max(int(c.sum.Length), estimatedRecordBytes)
 	}
 	if err := it.err(); err != nil {
 		return 0, err
@@ -226,10 +224,9 @@ func inKeyOrder(changes []change, wanted func(change) bool) (order []int) {
 	return order
 }
 
-// changesOfKey is changesByRevision for a single key. It reads the versions of
-// the key, so its cost does not depend on other changes. Otherwise ten thousand
-// watchers of one key each, when they reconnect, would read the whole history
-// ten thousand times.
+// changesOfKey reads about maxBytes of a single key's changes in [from, to], with their
+// records. The versions of one key are stored in order, so it needs neither the history nor
+// a versionWalk, and reads nothing that it does not return.
 func (l changeLog) changesOfKey(r Range, from, to int64, maxBytes int) (changes []change, next int64, err error) {
 	key := r.Key
 	it, err := l.newIter(&pebble.IterOptions{ // newest first
@@ -313,12 +310,10 @@ func (l changeLog) previousVersions(changes []change) (found []oldVersion, err e
 		if !bytes.Equal(key, c.key) {
 			continue
 		}
-		sub, err := subRevisionAt(it.Iterator)
+		found[i], err = it.oldVersionAt(main, deleted)
 		if err != nil {
-			return nil, l.db.ReadFailed(err)
+			return nil, err
 		}
-		value := it.LazyValue()
-		found[i] = oldVersion{revision{main, sub}, deleted, value.Len()}
 	}
 	return found, nil
 }

@@ -26,14 +26,14 @@ import (
 // The compaction at R deletes nothing of A. So the compactor hashes only B, which
 // it walks through anyway, and HashKV hashes A when somebody asks.
 
-// compactionHash is the checksum of B. It is stored under metaHash.
+// compactionHash is the checksum of part B above. It is stored under metaHash.
 type compactionHash struct {
-	compacted, previous int64 // R and P
+	compacted, previous int64 // the compact revisions R and P above
 	sum                 codec.Checksum
 }
 
-// unknownRevision is the compact revision before a compaction of an older version
-// of the program, or before one that came with loaded data.
+// unknownRevision stands for a previous compact revision that was not recorded: an older version of
+// cleat made the compaction, or the compaction came with loaded data.
 const unknownRevision = math.MinInt64
 
 // hashBeforeDeleting stores the checksum that HashKV needs after the compaction.
@@ -84,24 +84,35 @@ func (c *compactor) hash(next *compaction) error {
 // next chunk starts. It reads no records if the history has their checksums.
 func (l changeLog) hashEntries(sum *codec.Checksum, from, rev int64) (next int64, err error) {
 	return l.scanHistory(everythingAndEmptyKey, from, rev, maxChunkBytes, func(changes []change) error {
-		if slices.ContainsFunc(changes, func(c change) bool { return !c.deleted && c.sum.Length == 0 }) {
-			return l.hashRecords(sum, changes)
-		}
-		for _, c := range changes {
-			addChange(sum, c, nil)
-			*sum = sum.FollowedBy(c.sum)
+		summed := !slices.ContainsFunc(changes, func(c change) bool { return !c.deleted && c.sum.Length == 0 })
+		var buffer []byte
+		for len(changes) > 0 {
+			part := changes
+			if !summed {
+				part, err = l.readRecordsUpTo(changes, maxChunkBytes)
+				if err != nil {
+					return err
+				}
+			}
+			for i, c := range part {
+				buffer = appendEtcdEntry(buffer[:0], c.revision, c.key, c.deleted)
+				sum.Add(buffer)
+				if summed {
+					*sum = sum.FollowedBy(c.sum)
+				}
+				c.record.AddTo(sum)
+				part[i].record = nil // frees the memory
+			}
+			changes = changes[len(part):]
 		}
 		return nil
 	})
 }
 
-// hashBeforeCompaction returns the hash that the history up to rev had before
-// the compaction at rev. It waits until the compactor has begun with it. known is
-// false if that was not the last compaction or if its checksum is missing.
-func (s *Store) hashBeforeCompaction(rev int64) (_ Hash, known bool, err error) {
-	if rev <= 0 || rev != s.Compacted() {
-		return Hash{}, false, nil
-	}
+// hashBeforeCompaction returns the hash that the history up to rev had before the compaction
+// at rev, from a view that no later one has affected. It waits until the compactor has begun
+// with it. known is false if its checksum is missing.
+func (s *Store) hashBeforeCompaction(v *View, rev int64) (_ Hash, known bool, err error) {
 	var h compactionHash
 	for newest := (*compaction)(nil); newest != s.newestCompaction.Load(); { // a restore replaces it
 		newest = s.newestCompaction.Load()
@@ -117,18 +128,15 @@ func (s *Store) hashBeforeCompaction(rev int64) (_ Hash, known bool, err error) 
 			return Hash{}, false, err
 		}
 	}
+	if rev != s.Compacted() {
+		return Hash{}, false, ErrCompacted
+	}
 	if h.compacted != rev {
 		return Hash{}, false, nil
 	}
-	sum := newHistoryChecksum()
-	for from := int64(0); from <= h.previous; {
-		from, err = s.backgroundChanges().hashChunk(&sum, from, h.previous, h.previous, rev)
-		if err != nil {
-			return Hash{}, false, err
-		}
-	}
-	if rev != s.Compacted() {
-		return Hash{}, false, ErrCompacted
+	sum, err := v.source().hash(hashedVersions{upTo: h.previous, compacted: h.previous, newestAt: rev}, hashWindow)
+	if err != nil {
+		return Hash{}, false, err
 	}
 	return Hash{
 		Hash:            sum.FollowedBy(h.sum).CRC,

@@ -36,8 +36,8 @@ type compactor struct {
 
 type compaction struct {
 	rev      int64
-	previous int64         // the compact revision before, or unknownRevision
-	hashed   chan struct{} // closed when HashKV has what it needs at rev
+	previous int64         // the previous compact revision, or unknownRevision
+	hashed   chan struct{} // closed when the checksum that HashKV needs at rev is stored
 	done     chan struct{} // closed when all versions discarded by rev are deleted, or one is unreadable
 }
 
@@ -273,7 +273,7 @@ func (c *compactor) step(from revision, rev int64) (next revision, err error) {
 	if err := b.Set(metaKey(metaRemoved), encodeNumber(uint64(max(next.main-1, 0))), nil); err != nil {
 		return next, err
 	}
-	if err := b.Commit(pebble.NoSync); err != nil {
+	if err := s.db.Commit(b); err != nil {
 		return next, err
 	}
 	s.metrics.removed.Add(float64(deleted))
@@ -283,13 +283,20 @@ func (c *compactor) step(from revision, rev int64) (next revision, err error) {
 type oldVersion struct {
 	revision
 	deleted bool
-	size    int // of its record; zero if unknown
+	size    int // the size of its value in spaceKeys; zero if unknown
+
+	largeSize int // the size of its value in spaceLarge; zero if it has none
 }
 
 // deleteVersion tells Pebble the size of the deleted record. With separated
 // values Pebble sees only small tables of keys, and would not consider them
 // worth compacting.
 func deleteVersion(b *pebble.Batch, key []byte, v oldVersion) error {
+	if v.largeSize > 0 {
+		if err := b.DeleteSized(appendLargeKey(nil, key, v.main), uint32(v.largeSize), nil); err != nil {
+			return err
+		}
+	}
 	k := appendVersionedKey(nil, key, encodeVersion(v.main, v.deleted))
 	if v.size == 0 {
 		return errors.Join(b.Delete(k, nil), b.Delete(historyKey(v.revision), nil))

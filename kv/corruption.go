@@ -3,7 +3,6 @@
 package kv
 
 import (
-	"github.com/cleatd/cleat/kv/internal/corruption"
 	"github.com/cleatd/cleat/kv/internal/engine"
 )
 
@@ -14,16 +13,16 @@ const (
 	// CorruptFile is written when a table or blob file turns out to be corrupt.
 	// Blocks are verified only when they are read, so without it the next Open would
 	// succeed.
-	CorruptFile = corruption.CorruptFile
+	CorruptFile = engine.CorruptFile
 	// SalvageFile is what an operator renames CorruptFile to. The store then opens,
 	// and starts no background work on its files. A read or a batch that needs a
 	// corrupt block fails with ErrUnreadable, without stopping the store.
-	SalvageFile = corruption.SalvageFile
+	SalvageFile = engine.SalvageFile
 )
 
 // ErrCorruptFile is the ErrDamaged of a table or blob file. The other files may be
 // readable: see SalvageFile.
-var ErrCorruptFile = corruption.ErrCorruptFile
+var ErrCorruptFile = engine.ErrCorruptFile
 
 // ErrUnreadable is the error of a read that leaves the store usable, unlike ErrFailed. That is
 // a background read, or one of a corrupt block in a store that is being salvaged.
@@ -46,7 +45,7 @@ func (s *Store) Corruption() error { return s.db.Finding() }
 // which may be transient.
 func (s *Store) FailedReads() uint64 { return s.db.FailedReads() }
 
-// database is the engine as one kind of reader sees it.
+// database is a handle of the engine for either foreground or background reads.
 type database struct {
 	*engine.DB
 	background bool // see ErrUnreadable

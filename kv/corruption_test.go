@@ -19,9 +19,9 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
-	"github.com/cleatd/cleat/internal/testsupport/unraced"
 	"github.com/cleatd/cleat/kv/internal/engine"
+	"github.com/cleatd/cleat/test/support/testprocess"
+	"github.com/cleatd/cleat/test/support/unraced"
 )
 
 const storedKeys = 2000
@@ -58,10 +58,6 @@ var backgroundReaders = map[string]struct {
 }{
 	"a comparison": {true, func(s *Store) error {
 		_, _, err := s.HashSlice(Slice{From: Cursor{Stage: StageKeys}, Revision: s.Revision(), Horizon: s.Revision(), Cost: 1 << 30})
-		return err
-	}},
-	"a comparison of histories": {true, func(s *Store) error {
-		_, err := s.ContinueHash(s.Revision(), HashProgress{})
 		return err
 	}},
 	"a hash": {true, func(s *Store) error {
@@ -303,7 +299,7 @@ func TestSalvage_DoesNotSpinOnACorruptFooter(t *testing.T) {
 	})))
 	defer s.Close()
 	<-retried
-	if took := time.Since(began); took < 2*engine.CorruptionBackoff {
+	if took := time.Since(began); took < 2*engine.BackgroundBackoff {
 		t.Errorf("%d attempts in %v", attempts, took)
 	}
 }

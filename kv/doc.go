@@ -19,7 +19,8 @@
 // which comes with Pebble): the key, a zero byte, and for versions eight bytes
 // and their length. The versions of a key are stored together, newest first.
 //
-//	k<key> 00 <version>      -> format, sub-revision, record (see codec.Stored)
+//	k<key> 00 <version>      -> format, sub-revision, record (see codec.Stored); or the head of a large one
+//	l<key> 00 <version>      -> a large record (see largerecord.go)
 //	r<main><sub> 00          -> the history in order (see historyEntry)
 //	t<table><key> 00         -> side tables for state: leases, ledger, meta
 //	m<name> 00               -> format, revision, applied index, compaction
@@ -31,15 +32,8 @@
 // One goroutine writes, with one Batch at a time; any number may read.
 // Neighbours: state above writes and watch follows. Below are the internal packages:
 //
-//	engine       Pebble, its background work and its failures
-//	pebblefs     the file system wrappers under Pebble
-//	corruption   the checks for corrupt files, and the note that records one
-//	recordcache  the newest record of keys in use
-//	eventcache   the events of recent revisions
-//	countcache   the number of keys in large ranges
-//	codec        the encoding of records
-//	keyset       compact lists of keys, which spill to a file
-//
-// This is an implementation package. The supported Go API is client, cleattest
-// and the protocols.
+//	engine  Pebble, its background work, its file system, and corrupt files
+//	cache   recent records, events and counts
+//	codec   the encoding of records
+//	keyset  compact lists of keys, which spill to a file
 package kv

@@ -3,6 +3,7 @@
 package kv
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"math"
@@ -13,16 +14,23 @@ import (
 	"github.com/cleatd/cleat/kv/internal/codec"
 )
 
-// format is the first byte of every value on disk.
+// format is the first byte of every value on disk, except for heads (see formatHead).
 const format = 1
 
-// upgradedFormat replaces format under metaFormat after [Batch.Upgrade]. Older versions show
-// it in their refusal, so it is the number of the cluster's format that operators know.
-const upgradedFormat = 7
+// [Batch.Upgrade] raises a store to these formats; a new store has the format 1. They have the
+// numbers of the cluster's data formats, which operators know, because an older version shows the
+// number when it refuses the store.
+const (
+	FormatCompressed = 7  // values may be compressed, and the history has checksums
+	FormatHeads      = 12 // the head of a large record is stored apart from it
+
+	newestFormat = FormatHeads
+)
 
 // The first byte of every key on disk.
 const (
 	spaceKeys    = 'k'
+	spaceLarge   = 'l'
 	spaceHistory = 'r'
 	spaceTables  = 't'
 	spaceMeta    = 'm'
@@ -33,6 +41,10 @@ const (
 type revision struct {
 	main int64
 	sub  uint32
+}
+
+func (r revision) compare(other revision) int {
+	return cmp.Or(cmp.Compare(r.main, other.main), cmp.Compare(r.sub, other.sub))
 }
 
 // encodeVersion returns the version under which a key's record is stored.
@@ -73,12 +85,7 @@ func decodeVersionedKey(k []byte) (key []byte, main int64, deleted bool, err err
 	return k[1 : len(k)-suffix-1], int64(version >> 1), version&1 != 0, nil
 }
 
-// encodeVersionedValue returns the value of a versioned key; a tombstone has no
-// record.
-func encodeVersionedValue(sub uint32, r codec.Stored) []byte {
-	return appendVersionedValue(make([]byte, 0, versionedValueSize(sub, r)), sub, r)
-}
-
+// appendVersionedValue appends the value of a versioned key; a tombstone has no record.
 func appendVersionedValue(dst []byte, sub uint32, r codec.Stored) []byte {
 	return append(binary.AppendUvarint(append(dst, format), uint64(sub)), r...)
 }
@@ -122,7 +129,7 @@ func decodeHistoryKey(k []byte) (revision, error) {
 //	format | kindPut or kindDelete   | key
 //	format | kindUpdate or kindCreate | CRC-32C of the record | its length | key
 //
-// The second form needs upgradedFormat. With it a compaction reads no record.
+// The second form needs FormatCompressed. With it a compaction reads no record.
 const (
 	kindPut    = 0
 	kindDelete = 1
@@ -134,8 +141,8 @@ const (
 type historyEntry struct {
 	key     []byte
 	deleted bool
-	sum     codec.Checksum // of the expanded record; zero if unknown
-	created bool           // certainly, the key did not exist at the revision before; stored only with sum
+	sum     codec.Checksum // the checksum of the uncompressed record; zero if unknown
+	created bool           // the key is known not to exist at the previous revision; stored only with sum
 }
 
 func (e historyEntry) size() int {

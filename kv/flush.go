@@ -34,8 +34,8 @@ func (s *Store) Flush() error {
 }
 
 const (
-	// memtableFillTime is how long FlushSoon waits until writes have filled a
-	// memtable, if they have just filled another.
+	// memtableFillTime is how long FlushSoon waits for writes to fill the current memtable, if they
+	// filled the previous one within that time.
 	memtableFillTime = 2 * time.Second
 	flushCheckDelay  = 20 * time.Millisecond
 )

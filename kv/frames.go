@@ -23,8 +23,8 @@ const (
 	maxBlock = 256 << 10
 )
 
-// pooledBlocks is how many blocks of a result have the sizes of the pools. Memory matters more
-// than time in a larger one.
+// pooledBlocks is the number of blocks of a result that are rounded up to a size class of
+// blockPools. In a larger result, memory matters more than time.
 const pooledBlocks = 64
 
 // blockPools keep released blocks of up to 2 MiB for reuse. There is one for each

@@ -6,8 +6,8 @@ import (
 	"cmp"
 	"errors"
 
+	"github.com/cleatd/cleat/kv/internal/cache"
 	"github.com/cleatd/cleat/kv/internal/codec"
-	"github.com/cleatd/cleat/kv/internal/recordcache"
 )
 
 // rangeNewest is Range for the newest version of one key. A large record goes into the
@@ -82,7 +82,7 @@ func (s *Store) Previous(key []byte, rev int64) (Record, error) {
 
 // copyRecord returns an expanded copy. It allocates a large one in the result's frames.
 func (s *Store) copyRecord(r codec.Stored, res *Result, reserve func(bytes int) error) (codec.Stored, error) {
-	if size := r.Size(); size <= recordcache.MaxRecord {
+	if size := r.Size(); size <= cache.MaxRecord {
 		copied, err := r.AppendTo(make([]byte, 0, size))
 		if err != nil {
 			return nil, s.db.ReadFailed(err)
@@ -90,7 +90,7 @@ func (s *Store) copyRecord(r codec.Stored, res *Result, reserve func(bytes int) 
 		return copied, nil
 	}
 	c := newCollector(s.db, ReadOptions{Reserve: reserve})
-	if err := c.add(r); err != nil {
+	if err := c.add(Visited{record: r}); err != nil {
 		return nil, err
 	}
 	res.Frames = c.frames.blocks

@@ -3,11 +3,15 @@
 package kv
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/binary"
 	"errors"
-	"sort"
+	"math"
+	"slices"
 	"time"
+
+	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/cleatd/cleat/kv/internal/codec"
 )
@@ -20,109 +24,66 @@ type Hash struct {
 	HashRevision    int64 // the hash covers the history up to it
 }
 
-// maxHashAttempts aborts a hash of the current revision that takes longer than the time
-// between two compactions. Nothing else would, not even the caller's deadline.
-const maxHashAttempts = 8
-
 // HashKV computes etcd's checksum of the history up to rev. Zero means the
 // current revision, a negative rev an empty history. The checksum is the same
 // on every member with the same history, and in etcd
 // (server/storage/mvcc/hash.go). At the revision of the last compaction it is the
 // one from before the compaction. HashKV fails with ErrCompacted or ErrFuture. It
-// does not block writers. It is a background read: see ErrUnreadable.
+// reads every record that it covers, from one view of the store, and does not block
+// writers. It is a background read: see ErrUnreadable.
 func (s *Store) HashKV(rev int64) (Hash, error) {
 	start := time.Now()
 	defer func() { s.metrics.hash.Observe(time.Since(start).Seconds()) }()
-	for attempt := 1; ; attempt++ {
-		before := s.Compacted()
-		h, err := s.hashHistory(rev)
-		// A compaction that reaches rev meanwhile changes which hash is asked for.
-		overtaken := rev == 0 && errors.Is(err, ErrCompacted) || rev > 0 && err == nil && h.CompactRevision == rev
-		if !overtaken || before == s.Compacted() || attempt == maxHashAttempts {
-			return h, err
+	for {
+		if rev == 0 {
+			if err := s.awaitCompactRevision(); err != nil {
+				return Hash{}, err
+			}
 		}
+		h, err := s.hashView(rev)
+		if rev == 0 && errors.Is(err, ErrCompacted) {
+			continue // newer revisions were committed and compacted before the view was taken
+		}
+		return h, err
 	}
 }
 
-func (s *Store) hashHistory(rev int64) (Hash, error) {
-	if rev == 0 {
-		if err := s.awaitCompactRevision(); err != nil {
-			return Hash{}, err
-		}
-	}
-	if h, known, err := s.hashBeforeCompaction(rev); known || err != nil {
+func (s *Store) hashView(rev int64) (h Hash, err error) {
+	// In this order, the view has every version between the two revisions: the first is
+	// published after its data, and the second before the compactor deletes anything.
+	h.Revision = s.Revision()
+	v, err := s.BackgroundView()
+	if err != nil {
 		return h, err
 	}
-	h := Hash{Revision: s.Revision(), CompactRevision: s.Compacted()}
-	if rev == 0 {
-		rev = h.Revision
+	defer func() { err = cmp.Or(err, v.Close()) }()
+	h.CompactRevision, h.HashRevision = s.Compacted(), cmp.Or(rev, h.Revision)
+	switch {
+	case rev >= 0 && h.HashRevision < h.CompactRevision:
+		return h, ErrCompacted
+	case rev > h.Revision:
+		return h, ErrFuture
+	case rev > 0 && rev == h.CompactRevision:
+		if before, known, err := s.hashBeforeCompaction(v, rev); known || err != nil {
+			return before, err
+		}
 	}
-	h.HashRevision = rev
-	var p HashProgress
-	for !p.Done {
-		var err error
-		p, err = s.ContinueHash(rev, p)
+	versions := hashedVersions{upTo: h.HashRevision, compacted: h.CompactRevision, newestAt: h.HashRevision}
+	if rev >= 0 {
+		live, err := v.source().hasKeysAt(h.HashRevision)
 		if err != nil {
 			return h, err
 		}
+		if !live { // etcd then hashes all that its compaction has left
+			versions.newestAt = h.CompactRevision
+		}
 	}
-	h.Hash, h.CompactRevision = p.Hash, p.Compacted
-	return h, nil
+	sum, err := v.source().hash(versions, hashWindow)
+	h.Hash = sum.CRC
+	return h, err
 }
 
-// HashProgress is an unfinished hash of the history. The zero value is the
-// beginning. It stays valid until the store is compacted.
-type HashProgress struct {
-	Next      int64 // the first revision that is not hashed yet
-	Compacted int64 // the compact revision at the start
-	Hash      uint32
-	Done      bool // Hash covers all revisions asked for
-}
-
-// ContinueHash computes the next part of HashKV's checksum, a few MiB of
-// history, for callers that want to pause in between. It starts again if the
-// store was compacted since the last call, because the compact revision affects
-// the checksum. It reads the history in the background: see ErrUnreadable.
-func (s *Store) ContinueHash(rev int64, p HashProgress) (HashProgress, error) {
-	changes, compacted := s.backgroundChanges(), s.Compacted()
-	switch {
-	case rev > 0 && rev < compacted:
-		return p, ErrCompacted
-	case rev > s.Revision():
-		return p, ErrFuture
-	case p.Next == 0 || p.Compacted != compacted:
-		p = HashProgress{Compacted: compacted, Hash: newHistoryChecksum().CRC}
-	}
-	if p.Next > rev { // rev is negative
-		p.Done = true
-		return p, nil
-	}
-	live, err := changes.hasKeysAt(rev)
-	if err != nil {
-		return p, err
-	}
-	// etcd skips versions at or below the compact revision unless they are the
-	// newest of their key at rev. If no key exists at rev, etcd hashes all that
-	// its compaction has left: the newest versions at the compact revision.
-	keep := rev
-	if !live {
-		keep = compacted
-	}
-	sum := codec.Checksum{CRC: p.Hash}
-	p.Next, err = changes.hashChunk(&sum, p.Next, rev, compacted, keep)
-	// A compaction in the meantime may have deleted versions of the chunk.
-	if compacted != s.Compacted() && (err == nil || errors.Is(err, ErrCompacted)) {
-		return HashProgress{}, nil
-	}
-	if err != nil {
-		return p, err
-	}
-	p.Hash, p.Done = sum.CRC, p.Next > rev
-	return p, nil
-}
-
-// hasKeysAt reports whether any key exists at a revision. The result means nothing if that
-// revision is compacted by the time it returns.
+// hasKeysAt reports whether any key exists at a revision.
 func (src source) hasKeysAt(rev int64) (found bool, err error) {
 	it, err := src.keysIter(everythingAndEmptyKey)
 	if err != nil {
@@ -141,49 +102,115 @@ func (src source) hasKeysAt(rev int64) (found bool, err error) {
 	return false, err
 }
 
-// hashChunk adds a chunk of the history up to rev, starting at revision from. Of
-// the changes up to compacted it takes only those that are the newest of their
-// key at revision keep, and no tombstones: older versions of etcd delete the one
-// at compacted and newer ones keep it. It returns where the next chunk starts.
-func (l changeLog) hashChunk(sum *codec.Checksum, from, rev, compacted, keep int64) (next int64, err error) {
-	return l.scanHistory(everythingAndEmptyKey, from, rev, maxChunkBytes, func(changes []change) error {
-		old := sort.Search(len(changes), func(i int) bool { return changes[i].main > compacted })
-		kept, err := l.newestAt(changes[:old], keep)
-		if err != nil {
-			return err
+// hashedVersions selects the versions with revisions up to upTo. A version at or below the compact
+// revision is selected only if it is the newest of its key at newestAt, and is not a tombstone:
+// older versions of etcd delete a tombstone at the compact revision, and newer ones keep it.
+type hashedVersions struct{ upTo, compacted, newestAt int64 }
+
+// hashWindow is the number of versions that one pass over the keys hashes. Each takes 16 bytes.
+const hashWindow = 1 << 20
+
+// hash returns etcd's checksum of some versions. That covers them in the order of their revisions,
+// and reading them in that order would take a seek for each. So hash reads them in key order,
+// and then sorts and combines their checksums, for one window of the history at a time.
+func (src source) hash(versions hashedVersions, windowSize int) (codec.Checksum, error) {
+	sum := newHistoryChecksum()
+	var sums []versionChecksum
+	for from := (revision{}); from.main <= versions.upTo; {
+		w, err := src.historyWindow(from, versions.upTo, windowSize)
+		if err != nil || w.size == 0 {
+			return sum, err
 		}
-		return l.hashRecords(sum, append(kept, changes[old:]...))
-	})
+		sums, err = src.appendChecksums(slices.Grow(sums[:0], w.size), versions, w)
+		if err != nil {
+			return sum, err
+		}
+		slices.SortFunc(sums, func(a, b versionChecksum) int { return cmp.Compare(a.position, b.position) })
+		for _, s := range sums {
+			sum = sum.FollowedBy(codec.Checksum{CRC: s.crc, Length: int64(s.length)})
+		}
+		from = w.end
+	}
+	return sum, nil
 }
 
-// hashRecords reads the records of changes, and adds them.
-func (l changeLog) hashRecords(sum *codec.Checksum, changes []change) error {
-	var buffer []byte
-	for len(changes) > 0 {
-		read, err := l.readRecordsUpTo(changes, maxChunkBytes)
-		if err != nil {
-			return err
-		}
-		for i, c := range read {
-			record, err := expandIn(l.db, &buffer, c.record)
-			if err != nil {
-				return err
-			}
-			addChange(sum, c, record)
-			read[i].record = nil // frees the memory
-		}
-		changes = changes[len(read):]
-	}
-	return nil
+// versionChecksum is the checksum of one version as etcd stores it.
+type versionChecksum struct {
+	position    uint64 // see window.position
+	crc, length uint32
 }
 
-// addChange adds a change as etcd stores it.
-func addChange(c *codec.Checksum, changed change, value Record) {
-	if changed.deleted {
-		value = NewRecord(changed.key, nil, 0, 0, 0, 0)
+// window is a part of the history. It spans less than 1<<32 revisions.
+type window struct {
+	first, end revision // end is exclusive
+	size       int      // the number of its changes
+}
+
+func (w window) contains(r revision) bool { return r.compare(w.first) >= 0 && r.compare(w.end) < 0 }
+
+// position returns a number that orders the window's changes.
+func (w window) position(r revision) uint64 { return uint64(r.main-w.first.main)<<32 | uint64(r.sub) }
+
+// historyWindow returns the window of at most size changes, from one on and up to a revision.
+func (src source) historyWindow(from revision, upTo int64, size int) (w window, err error) {
+	w.end = revision{main: upTo + 1}
+	it, err := src.newIter(&pebble.IterOptions{LowerBound: historyKey(from), UpperBound: historyKey(w.end)})
+	if err != nil {
+		return w, err
 	}
-	c.Add(etcdRevision(changed))
-	c.Add(value)
+	defer func() { err = cmp.Or(err, it.Close()) }()
+	for ok := it.First(); ok; ok = it.Next() {
+		at, err := decodeHistoryKey(it.Key())
+		if err != nil {
+			return w, it.db.ReadFailed(err)
+		}
+		if w.size == 0 {
+			w.first = at
+		}
+		if w.size == size || at.main-w.first.main > math.MaxUint32 {
+			w.end = at
+			break
+		}
+		w.size++
+	}
+	return w, it.err()
+}
+
+// appendChecksums appends the checksums of those versions that are in a window, in key order.
+func (src source) appendChecksums(sums []versionChecksum, v hashedVersions, w window) (_ []versionChecksum, err error) {
+	it, err := src.spaceIter(spaceKeys)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = cmp.Or(err, it.Close()) }()
+	var current, buffer []byte
+	passed := false // the newest version of the current key at v.newestAt
+	for ok := it.First(); ok; ok = it.Next() {
+		key, main, deleted, err := decodeVersionedKey(it.Key())
+		if err != nil {
+			return nil, it.db.ReadFailed(err)
+		}
+		if !bytes.Equal(key, current) {
+			current, passed = append(current[:0], key...), false
+		}
+		newest := main <= v.newestAt && !passed
+		passed = passed || newest
+		if main < w.first.main || main > min(w.end.main, v.upTo) || main <= v.compacted && (deleted || !newest) {
+			continue
+		}
+		sub, record, err := it.intactRecord()
+		if err != nil {
+			return nil, err
+		}
+		if at := (revision{main, sub}); w.contains(at) {
+			var sum codec.Checksum
+			buffer = appendEtcdEntry(buffer[:0], at, key, deleted)
+			sum.Add(buffer)
+			codec.Stored(record).AddTo(&sum)
+			sums = append(sums, versionChecksum{w.position(at), sum.CRC, uint32(sum.Length)})
+		}
+	}
+	return sums, it.err()
 }
 
 var everything = Range{Key: []byte{0}, End: []byte{0}}
@@ -192,38 +219,15 @@ var everything = Range{Key: []byte{0}, End: []byte{0}}
 // Its record marks a revision that a restore skipped to.
 var everythingAndEmptyKey = Range{End: []byte{0}}
 
-// newestAt returns the changes that are the newest of their key at revision main
-// and are not deletions.
-func (l changeLog) newestAt(changes []change, main int64) ([]change, error) {
-	if len(changes) == 0 {
-		return nil, nil
+// appendEtcdEntry appends what etcd stores for a change, except for the record of a put: its
+// revision, and for a deletion a record with only the key.
+func appendEtcdEntry(dst []byte, at revision, key []byte, deleted bool) []byte {
+	dst = append(binary.BigEndian.AppendUint64(dst, uint64(at.main)), '_')
+	dst = binary.BigEndian.AppendUint64(dst, uint64(at.sub))
+	if deleted {
+		dst = codec.AppendKey(append(dst, 't'), key)
 	}
-	probes := make([]change, len(changes))
-	for i, c := range changes {
-		probes[i] = change{main: main + 1, key: c.key}
-	}
-	newest, err := l.previousVersions(probes)
-	if err != nil {
-		return nil, err
-	}
-	var kept []change
-	for i, c := range changes {
-		if newest[i].main == c.main && !c.deleted {
-			kept = append(kept, c)
-		}
-	}
-	return kept, nil
-}
-
-// etcdRevision returns the key under which etcd stores a change.
-func etcdRevision(c change) []byte {
-	k := binary.BigEndian.AppendUint64(make([]byte, 0, 8+1+8+1), uint64(c.main))
-	k = append(k, '_')
-	k = binary.BigEndian.AppendUint64(k, uint64(c.sub))
-	if c.deleted {
-		k = append(k, 't')
-	}
-	return k
+	return dst
 }
 
 // newHistoryChecksum returns the checksum with which etcd begins.

@@ -11,10 +11,10 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/cleatd/cleat/internal/testsupport/unraced"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
-	dto "github.com/prometheus/client_model/go"
+
+	"github.com/cleatd/cleat/test/support/unraced"
 )
 
 // The expected number is etcd 3.7.3's answer.
@@ -30,39 +30,29 @@ func TestHash_NegativeRevisionHashesNothing(t *testing.T) {
 	}
 }
 
-// Progress from before a compaction must not count after it.
-func TestHash_InPartsSurvivesACompaction(t *testing.T) {
+func TestHash_DoesNotDependOnTheWindow(t *testing.T) {
 	s := newStore(t)
-	b := s.NewBatch()
+	middle := putRandomly(t, s, 100)
+	compactBesideReaders(t, s, middle/2)
+	b := s.NewBatch() // a restore skips more revisions than a window spans
 	defer b.Close()
-	txn := b.Begin()
-	for n := range maxChunkChanges {
-		txn.Put([]byte(strconv.Itoa(n)), []byte("1"), 0)
-	}
-	txn.End()
-	if err := b.Commit(1); err != nil {
+	far := middle + 1<<33
+	b.Replay(Change{Main: far, Key: []byte("far"), Record: NewRecord([]byte("far"), nil, far, far, 1, 0)})
+	if err := b.Commit(s.AppliedIndex() + 1); err != nil {
 		t.Fatal(err)
 	}
-	put(t, s, 2, "1", "2")
-	put(t, s, 3, "1", "3")
-	rev := s.Revision()
-	first, err := s.ContinueHash(rev, HashProgress{})
-	if err != nil || first.Done {
-		t.Fatalf("the first part is %+v, %v", first, err)
-	}
-	for _, before := range []func(){func() {}, func() { compact(t, s, 4, rev) }} {
-		before()
-		finish := func(p HashProgress) HashProgress {
-			for !p.Done {
-				p, err = s.ContinueHash(rev, p)
-				if err != nil {
-					t.Fatal(err)
-				}
-			}
-			return p
+	versions := hashedVersions{upTo: far, compacted: -1}
+	want := newHistoryChecksum() // from the records in the order of the history
+	for from := int64(0); from <= far; {
+		var err error
+		from, err = s.changes.hashEntries(&want, from, far)
+		if err != nil {
+			t.Fatal(err)
 		}
-		if got, want := finish(first), finish(HashProgress{}); got != want {
-			t.Errorf("got %+v, want %+v", got, want)
+	}
+	for _, size := range []int{1, 2, 7, hashWindow} {
+		if got, err := s.source().hash(versions, size); err != nil || got != want {
+			t.Errorf("windows of %d: %+v, %v; want %+v", size, got, err, want)
 		}
 	}
 }
@@ -152,8 +142,7 @@ func TestHash_SurvivesACompactionThatReachesItsRevision(t *testing.T) {
 	}
 }
 
-// Nothing cancels a hash, so it must not start over forever.
-func TestHash_EndsAlthoughEachAttemptIsOvertaken(t *testing.T) {
+func TestHash_OfTheCurrentRevisionSurvivesCompactions(t *testing.T) {
 	unraced.Skip(t, "hashes thousands of keys at each compaction")
 	s := newStore(t)
 	for i := range 4000 {
@@ -166,11 +155,6 @@ func TestHash_EndsAlthoughEachAttemptIsOvertaken(t *testing.T) {
 		done <- err
 	}()
 	for len(done) == 0 {
-		var ranges dto.Metric // an attempt reads at most two
-		if err := s.metrics.ranges.Write(&ranges); err != nil || ranges.Counter.GetValue() > 4*maxHashAttempts {
-			t.Errorf("the hash is still running after %v ranges (%v)", ranges.Counter.GetValue(), err)
-			break
-		}
 		put(t, s, s.AppliedIndex()+1, "a", "1")
 		b := s.NewBatch()
 		_, err := b.Compact(s.Revision())
@@ -183,7 +167,7 @@ func TestHash_EndsAlthoughEachAttemptIsOvertaken(t *testing.T) {
 			break
 		}
 	}
-	if err := <-done; err != nil && !errors.Is(err, ErrCompacted) {
+	if err := <-done; err != nil {
 		t.Error(err)
 	}
 }
@@ -228,14 +212,12 @@ func TestHash_OfTheCurrentRevisionAwaitsAnInstallation(t *testing.T) {
 	})
 }
 
-// A hash reads a chunk of the history, and then looks up which of its versions are the newest.
-// An installation may begin in between. If the look-up saw neither the old nor the new
-// content, the hash would leave the versions out without an error.
-func TestHash_FindsTheNewestVersionsDuringAnInstallation(t *testing.T) {
+// If the view saw neither the old nor the new content, the hash would leave versions out without an error.
+func TestHash_SeesAllVersionsDuringAnInstallation(t *testing.T) {
 	s := newStore(t)
 	put(t, s, 1, "key", "value")
 	stream := checkpointOf(t, s)
-	chunk, _, err := s.changes.history(everything, 0, s.Revision(), maxChunkBytes)
+	want, err := s.HashKV(0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -245,8 +227,8 @@ func TestHash_FindsTheNewestVersionsDuringAnInstallation(t *testing.T) {
 	defer cancel()
 	hashing.Go(func() {
 		for ctx.Err() == nil {
-			if kept, err := s.changes.newestAt(chunk, s.Revision()); err != nil || len(kept) != 1 {
-				t.Errorf("%d newest versions, %v; want 1", len(kept), err)
+			if got, err := s.HashKV(0); err != nil || got != want {
+				t.Errorf("HashKV(0) = %+v, %v; want %+v", got, err, want)
 				return
 			}
 		}

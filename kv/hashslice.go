@@ -7,8 +7,6 @@ import (
 	"encoding/binary"
 	"errors"
 
-	"github.com/cockroachdb/pebble/v2"
-
 	"github.com/cleatd/cleat/kv/internal/codec"
 )
 
@@ -26,14 +24,14 @@ type Slice struct {
 	Compacted int64 // at least the compact revision of the store
 	Revision  int64 // at most the revision of the store
 
-	// Horizon is the revision at the start of the pass. Of later versions key and
-	// revision are hashed, and the records of one revision in sampledRevisions. That
-	// is far cheaper than writing them, so writers that append keys cannot keep the
-	// pass from ending. The sample covers keys that are rewritten during every pass.
+	// Horizon is the revision at the start of the pass. For a later version only the key and the
+	// revision are hashed, and the record only in one of every sampledRevisions revisions. That is far
+	// cheaper than writing the version, so writers that append keys cannot keep the pass from ending.
+	// The sample covers keys that are rewritten during every pass.
 	Horizon int64
 
-	// Cost ends the slice. Each entry costs 1, and a record that is read costs
-	// recordCost more. Each bytesPerCost bytes add 1.
+	// Cost is the work budget, at which the slice ends. Each entry costs 1, and a record that is read
+	// costs recordCost more. Each bytesPerCost bytes add 1.
 	Cost int64
 }
 
@@ -88,9 +86,9 @@ func (s *Store) HashSlice(slice Slice) (hash uint32, next Cursor, err error) {
 	if err != nil {
 		return 0, next, err
 	}
-	next, err = walk(it.Iterator)
+	next, err = walk(it)
 	if err = cmp.Or(err, it.Close()); err != nil {
-		return 0, next, it.db.ReadFailed(err)
+		return 0, next, err
 	}
 	// Members that differ in the next entry would otherwise agree, and one of them
 	// would skip that entry.
@@ -101,7 +99,7 @@ func (s *Store) HashSlice(slice Slice) (hash uint32, next Cursor, err error) {
 type sliceHasher struct {
 	Slice
 	sum    codec.Checksum
-	spent  int64  // of Cost
+	spent  int64  // the part of Cost that is used up
 	header []byte // buffer for add
 	record []byte // buffer for addVersion
 }
@@ -119,7 +117,7 @@ func (h *sliceHasher) add(data []byte, numbers ...int64) {
 	h.spent += int64(len(data) / bytesPerCost)
 }
 
-func (h *sliceHasher) walkHistory(it *pebble.Iterator) (next Cursor, err error) {
+func (h *sliceHasher) walkHistory(it diskIter) (next Cursor, err error) {
 	from := revision{h.From.Main, h.From.Sub}
 	if from.main <= h.Compacted {
 		from = revision{main: h.Compacted + 1}
@@ -127,7 +125,7 @@ func (h *sliceHasher) walkHistory(it *pebble.Iterator) (next Cursor, err error) 
 	for ok := it.SeekGE(historyKey(from)); ok; ok = it.Next() {
 		at, err := decodeHistoryKey(it.Key())
 		if err != nil {
-			return next, err
+			return next, it.db.ReadFailed(err)
 		}
 		if at.main > h.Horizon {
 			break
@@ -135,21 +133,17 @@ func (h *sliceHasher) walkHistory(it *pebble.Iterator) (next Cursor, err error) 
 		if h.full() {
 			return Cursor{Stage: StageHistory, Main: at.main, Sub: at.sub}, nil
 		}
-		value, err := it.ValueAndErr()
+		c, err := it.change()
 		if err != nil {
 			return next, err
 		}
-		entry, err := decodeHistory(value)
-		if err != nil {
-			return next, err
-		}
-		h.add(entry.key, int64(encodeVersion(at.main, entry.deleted)), int64(at.sub))
+		h.add(c.key, int64(encodeVersion(at.main, c.deleted)), int64(at.sub))
 		h.spent++
 	}
-	return Cursor{Stage: StageKeys}, it.Error()
+	return Cursor{Stage: StageKeys}, it.err()
 }
 
-func (h *sliceHasher) walkKeys(it *pebble.Iterator) (next Cursor, err error) {
+func (h *sliceHasher) walkKeys(it diskIter) (next Cursor, err error) {
 	seek := appendPrefix(nil, []byte(h.From.Key))
 	if h.From.Main > 0 {
 		// If a compaction has passed the cursor, it keeps the newest version at
@@ -159,7 +153,7 @@ func (h *sliceHasher) walkKeys(it *pebble.Iterator) (next Cursor, err error) {
 	for ok := it.SeekGE(seek); ok; {
 		key, main, deleted, err := decodeVersionedKey(it.Key())
 		if err != nil {
-			return next, err
+			return next, it.db.ReadFailed(err)
 		}
 		if main <= h.Revision && (main > h.Compacted || !deleted) {
 			if h.full() {
@@ -175,26 +169,22 @@ func (h *sliceHasher) walkKeys(it *pebble.Iterator) (next Cursor, err error) {
 			ok = it.NextPrefix() // the older versions are compacted
 		}
 	}
-	return Cursor{Stage: StageDone}, it.Error()
+	return Cursor{Stage: StageDone}, it.err()
 }
 
-func (h *sliceHasher) addVersion(it *pebble.Iterator, key []byte, main int64, deleted bool) error {
+func (h *sliceHasher) addVersion(it diskIter, key []byte, main int64, deleted bool) error {
 	h.add(key, int64(encodeVersion(main, deleted)))
 	h.spent++
 	if deleted || main > h.Horizon && (main-h.Horizon)%sampledRevisions != 0 {
 		return nil
 	}
-	value, err := it.ValueAndErr()
+	sub, record, err := it.intactRecord()
 	if err != nil {
 		return err
 	}
-	sub, record, err := decodeVersionedValue(value)
+	h.record, err = codec.Stored(record).AppendTo(h.record[:0])
 	if err != nil {
-		return err
-	}
-	h.record, err = record.AppendTo(h.record[:0])
-	if err != nil {
-		return err
+		return it.db.ReadFailed(err)
 	}
 	h.add(h.record, int64(sub))
 	h.spent += recordCost

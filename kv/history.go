@@ -7,8 +7,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
+	"github.com/cleatd/cleat/kv/internal/cache"
 	"github.com/cleatd/cleat/kv/internal/codec"
-	"github.com/cleatd/cleat/kv/internal/eventcache"
 )
 
 // History reads the changes of a range, newest first, in chunks. Between two
@@ -17,7 +17,7 @@ type History struct {
 	store  *Store
 	keys   Range
 	since  int64    // the oldest revision to read
-	before revision // only changes before it are left
+	before revision // exclusive upper bound of the changes that are still unread
 	ended  bool
 }
 
@@ -50,13 +50,13 @@ type historyChunk struct {
 	limit, maxBytes int
 	check           func() error
 
-	events      []eventcache.Event
+	events      []cache.Event
 	bytes, seen int
 }
 
 func (c *historyChunk) full() bool { return len(c.events) >= c.limit || c.bytes >= c.maxBytes }
 
-func (c *historyChunk) add(e eventcache.Event) {
+func (c *historyChunk) add(e cache.Event) {
 	c.events = append(c.events, e)
 	c.bytes += e.Record.Size()
 }
@@ -116,7 +116,7 @@ func (h *History) readRange(c *historyChunk) (full bool, err error) {
 				return false, err
 			}
 		}
-		c.add(eventcache.NewEvent(change.key, change.main, change.deleted, change.record))
+		c.add(cache.NewEvent(change.key, change.main, change.deleted, change.record))
 	}
 	return false, it.err()
 }
@@ -156,7 +156,7 @@ func (h *History) readKey(c *historyChunk) (full bool, err error) {
 				return false, err
 			}
 		}
-		c.add(eventcache.NewEvent(key, main, deleted, record))
+		c.add(cache.NewEvent(key, main, deleted, record))
 	}
 	return false, it.err()
 }

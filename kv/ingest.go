@@ -16,7 +16,6 @@ import (
 
 	"github.com/cleatd/cleat/kv/internal/engine"
 	"github.com/cleatd/cleat/kv/internal/keyset"
-	"github.com/cleatd/cleat/kv/internal/pebblefs"
 )
 
 // ingestDir is the directory below the store's own in which a batch spills keys and builds tables.
@@ -31,7 +30,7 @@ func (b *Batch) ingest() (err error) {
 		return err
 	}
 	dir := s.db.Path(ingestDir)
-	w := s.db.NewTableWriter(dir, pebblefs.CommitCategory, uint64(s.db.Options.TargetFileSizes[0]))
+	w := s.db.NewTableWriter(dir, engine.CommitCategory, uint64(s.db.Options.TargetFileSizes[0]))
 	if err := s.db.FS.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
@@ -119,7 +118,8 @@ func sortedWrites(b *pebble.Batch) (points []pointWrite, ranges map[string][]byt
 	return slices.CompactFunc(points, func(a, b pointWrite) bool { return bytes.Equal(a.key, b.key) }), ranges, nil
 }
 
-// writeSource replaces its last write by the next in key order, or returns false.
+// writeSource iterates over writes in key order. It stores the next write in its argument, or
+// returns false at the end.
 type writeSource func(*pointWrite) bool
 
 // tombstones returns the new version of each deleted key.

@@ -54,6 +54,12 @@ func (i *Iterator) Record() (Record, error) {
 	return expandIn(i.it.db, &i.record, record)
 }
 
+// Head is Record for callers who do not need the value, which the result may lack.
+func (i *Iterator) Head() (head Record, valueBytes int, err error) {
+	h, err := i.it.head()
+	return h.record.Head(), h.valueSize(), err
+}
+
 // Err returns the first error of a move.
 func (i *Iterator) Err() error { return i.err }
 

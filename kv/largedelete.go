@@ -10,9 +10,9 @@ import (
 	"sort"
 	"sync/atomic"
 
-	"github.com/cleatd/cleat/kv/internal/eventcache"
+	"github.com/cleatd/cleat/kv/internal/cache"
+	"github.com/cleatd/cleat/kv/internal/engine"
 	"github.com/cleatd/cleat/kv/internal/keyset"
-	"github.com/cleatd/cleat/kv/internal/pebblefs"
 )
 
 // A deleted key takes about 1 KB in a batch, its reader and the event cache, and one log entry
@@ -27,18 +27,19 @@ import (
 
 // largeDelete is a list of keys that are deleted with consecutive sub-revisions.
 type largeDelete struct {
-	first  revision // of the first key
+	first  revision // the revision of the first key's deletion
 	keys   *keyset.List
-	number int64 // of the first key in keys; the others have the next ones
+	number int64 // the first key's number in keys; the others are numbered consecutively
 }
 
-// largeDeletes are those of one batch. Nil means none.
+// largeDeletes are the large deletes of one batch. Nil means none.
 type largeDeletes struct {
 	all   []largeDelete // oldest first
 	byKey *keyset.Map
 }
 
-// tombstoneOverhead is about what a deletion writes, beside its key twice.
+// tombstoneOverhead estimates the bytes that a deletion writes in addition to two copies of its
+// key.
 const tombstoneOverhead = 40
 
 func tombstoneBytes(key []byte) int { return 2*len(key) + tombstoneOverhead }
@@ -77,13 +78,14 @@ func (t *Txn) DeleteEach(keys iter.Seq[[]byte]) (deleted int) {
 	return d.write()
 }
 
-// deletion collects ascending keys, because only their total tells how to write them.
+// deletion collects the keys of one delete in ascending order before it writes them, because their
+// total size decides whether it is a large delete.
 type deletion struct {
 	txn   *Txn
 	parts []deletedPart
 }
 
-// deletedPart is a list, or one key that the batch puts.
+// deletedPart is either a list of deleted keys, or one deleted key that the batch also puts.
 type deletedPart struct {
 	largeDelete
 	put []byte
@@ -165,7 +167,7 @@ func (b *Batch) writeDelete(d largeDelete) {
 	}
 	reader.deletes.all = append(reader.deletes.all, d)
 	reader.deletes.byKey.AddList(d.keys)
-	event := eventcache.NewEvent(d.keys.Last(), d.first.main, true, nil)
+	event := cache.NewEvent(d.keys.Last(), d.first.main, true, nil)
 	event.Large = d.keys
 	b.events, b.uncountable = append(b.events, event), true
 	b.incomplete = b.incomplete || !d.keys.InMemory() // watchers read the history instead
@@ -186,7 +188,7 @@ func (b *Batch) keyArena() *keyset.Arena {
 		if err := db.FS.MkdirAll(db.Path(ingestDir), 0o700); err != nil {
 			return nil, err
 		}
-		return db.FS.Create(db.FS.PathJoin(db.Path(ingestDir), spillFile), pebblefs.CommitCategory)
+		return db.FS.Create(db.FS.PathJoin(db.Path(ingestDir), spillFile), engine.CommitCategory)
 	})
 	return b.arena
 }
@@ -207,7 +209,8 @@ func (b *Batch) closeArena() {
 	b.arena = nil
 }
 
-// revisionOf returns the revision at which they delete a key, or zero.
+// revisionOf returns the revision at which one of the large deletes removes a key, or zero if none
+// does.
 func (l *largeDeletes) revisionOf(key []byte) int64 {
 	if l == nil {
 		return 0
@@ -224,8 +227,8 @@ func (l *largeDeletes) revisionAt(number int64) revision {
 	return revision{d.first.main, d.first.sub + uint32(number-d.number)}
 }
 
-// walkVersions is [diskIter.walkVersions] with their tombstones. It includes keys that have
-// no version on disk, which a replayed history may delete.
+// walkVersions is [diskIter.walkVersions] with the tombstones of the large deletes. It includes
+// keys that have no version on disk, which a replayed history may delete.
 func (l *largeDeletes) walkVersions(it diskIter, r Range, main int64, steps *atomic.Uint64,
 	fn func(key []byte, newest int64, exists bool) error) error {
 	if l == nil {
@@ -262,8 +265,8 @@ func (l *largeDeletes) walkVersions(it diskIter, r Range, main int64, steps *ato
 // by their keys in Pebble. They override what the batch has written before. Nil means none.
 type removedItems struct {
 	keys     *keyset.Map
-	setAgain map[string]bool // those of keys that were set afterwards
-	bytes    int             // about what they write
+	setAgain map[string]bool // the removed keys that the batch has set again
+	bytes    int             // the estimated size of their tombstones
 }
 
 func (r *removedItems) add(key []byte) {

@@ -20,7 +20,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
-	"github.com/cleatd/cleat/internal/testsupport/unraced"
+	"github.com/cleatd/cleat/test/support/unraced"
 )
 
 // mixedBatch commits random writes of all kinds, and returns what they have read.
@@ -188,7 +188,7 @@ func TestLargeDelete_HoldsLessThanItsKeys(t *testing.T) {
 		if !e.Delete || !bytes.Equal(e.Record, NewRecord(leaseKey(n), nil, 0, s.Revision(), 0, 0)) {
 			t.Fatalf("event %d is %v", n, e)
 		}
-		addChange(&want, change{revision: revision{s.Revision(), uint32(n)}, key: leaseKey(n), deleted: true}, nil)
+		want.Add(appendEtcdEntry(nil, revision{s.Revision(), uint32(n)}, leaseKey(n), true))
 		n++
 	}
 	got := newHistoryChecksum()

@@ -180,7 +180,7 @@ func (l byKey) walk(db *pebble.DB, fn func([]byte)) {
 		changes = changes[:0]
 	}
 	for ok := it.First(); ok; ok = it.Next() {
-		c, err := diskIter{it, s.db}.change()
+		c, err := diskIter{Iterator: it, db: s.db}.change()
 		if err != nil {
 			panic(err)
 		}
@@ -277,4 +277,8 @@ func cpu() int64 {
 
 func report(b *testing.B, what string, since int64, n int) {
 	b.ReportMetric(float64(cpu()-since)/float64(n), what+"-cpu-µs")
+}
+
+func encodeVersionedValue(sub uint32, r codec.Stored) []byte {
+	return appendVersionedValue(nil, sub, r)
 }

@@ -14,17 +14,17 @@ import (
 // ErrNotEmpty: history can only be loaded into an empty store.
 var ErrNotEmpty = errors.New("kv: the store is not empty")
 
-const loadBatchBytes = 4 << 20
-
 // Loader fills an empty store with the history of another one. One goroutine
 // uses it, and nobody may read the store meanwhile. If loading does not finish,
-// the store is unusable.
+// the store is unusable. It gets the newest format, because it begins a new cluster.
 type Loader struct {
 	store *Store
 	batch *pebble.Batch
 	last  revision
-	keys  map[string]Change // of the last revision, without records
+	keys  map[string]Change // the changes of the last revision, without records
 	err   error
+
+	key, value []byte // buffers of Add
 }
 
 // Load returns a Loader. It fails with ErrNotEmpty if anything was ever
@@ -36,8 +36,17 @@ func (s *Store) Load() (*Loader, error) {
 	if s.Revision() != 1 || s.AppliedIndex() != 0 || s.Compacted() != -1 {
 		return nil, ErrNotEmpty
 	}
-	return &Loader{store: s, batch: s.db.NewBatch()}, nil
+	l := &Loader{store: s}
+	l.batch = l.newBatch()
+	return l, nil
 }
+
+// batchBytes is the size at which a batch is committed. Pebble sorts a batch of more than half a
+// memtable, and flushes it as it is. Inserting its keys into a memtable one by one takes much longer.
+func (l *Loader) batchBytes() int { return int(l.store.db.Options.MemTableSize) * 3 / 4 }
+
+// newBatch leaves room for the change that fills the batch.
+func (l *Loader) newBatch() *pebble.Batch { return l.store.db.NewBatchWithSize(l.batchBytes() * 9 / 8) }
 
 // Add adds a change. Changes come in order of their revisions, and each record
 // must contain the right revisions. Compacted changes may be missing or
@@ -57,9 +66,11 @@ func (l *Loader) Add(c Change) error {
 	if c.Deleted {
 		record = nil
 	}
-	l.set(appendVersionedKey(nil, c.Key, encodeVersion(c.Main, c.Deleted)), encodeVersionedValue(c.Sub, record))
-	l.set(historyKey(rev), historyEntry{key: c.Key, deleted: c.Deleted}.appendTo(nil))
-	if l.err == nil && l.batch.Len() > loadBatchBytes {
+	setVersion(l.batch, newestFormat, c.Key, rev, c.Deleted, record)
+	l.key = appendHistoryKey(l.key[:0], rev)
+	l.value = historyEntry{key: c.Key, deleted: c.Deleted}.appendTo(l.value[:0])
+	l.set(l.key, l.value)
+	if l.err == nil && l.batch.Len() > l.batchBytes() {
 		l.commit()
 	}
 	return l.err
@@ -71,7 +82,10 @@ func (l *Loader) dropDuplicate(c Change) {
 		l.keys = make(map[string]Change)
 	}
 	if old, twice := l.keys[string(c.Key)]; twice && l.err == nil {
-		l.err = deleteVersion(l.batch, c.Key, oldVersion{revision{old.Main, old.Sub}, old.Deleted, 0})
+		l.err = errors.Join(
+			deleteVersion(l.batch, c.Key, oldVersion{revision: revision{old.Main, old.Sub}, deleted: old.Deleted}),
+			l.batch.Delete(appendLargeKey(nil, c.Key, c.Main), nil), // in case it was large
+		)
 	}
 	l.keys[string(c.Key)] = Change{Main: c.Main, Sub: c.Sub, Deleted: c.Deleted}
 }
@@ -80,6 +94,7 @@ func (l *Loader) dropDuplicate(c Change) {
 // compactor then deletes superseded versions. The history is durable when
 // Finish returns.
 func (l *Loader) Finish(revision, compacted int64) error {
+	l.set(metaKey(metaFormat), encodeNumber(newestFormat))
 	l.set(metaKey(metaRevision), encodeNumber(uint64(revision)))
 	if compacted >= 0 {
 		l.set(metaKey(metaCompacted), encodeNumber(uint64(compacted)))
@@ -122,5 +137,5 @@ func (l *Loader) commit() {
 		return
 	}
 	l.err = l.batch.Close()
-	l.batch = l.store.db.NewBatch()
+	l.batch = l.newBatch()
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
-	"github.com/cleatd/cleat/kv/internal/corruption"
+	"github.com/cleatd/cleat/kv/internal/engine"
 )
 
 // fullDisk makes writes to files whose name contains name fail while full is
@@ -306,7 +306,7 @@ func TestManifest_NewMarkerIsDurableBeforeTheOldIsRemoved(t *testing.T) {
 	disk := usedStore(t)
 	var crashed *vfs.MemFS
 	s := open(t, errorfs.Wrap(disk, errorfs.InjectorFunc(func(op errorfs.Op) error {
-		if op.Kind != errorfs.OpRemove || !strings.Contains(op.Path, corruption.ManifestMarker) {
+		if op.Kind != errorfs.OpRemove || !strings.Contains(op.Path, engine.ManifestMarker) {
 			return nil
 		}
 		crashed = disk.CrashClone(vfs.CrashCloneCfg{})

@@ -8,14 +8,13 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
-	"github.com/cleatd/cleat/kv/internal/eventcache"
+	"github.com/cleatd/cleat/kv/internal/cache"
 )
 
 // metrics use etcd's names where the meaning is the same.
 type metrics struct {
 	puts, deletes, ranges, txns prometheus.Counter
 	removed, throttled          prometheus.Counter
-	rested                      prometheus.Counter // the deprecated name of throttled
 	putBytes, compacted         prometheus.Gauge
 
 	read, readFailed   prometheus.Observer
@@ -46,10 +45,6 @@ func newMetrics(r prometheus.Registerer, s *Store) *metrics {
 		throttled: f.NewCounter(prometheus.CounterOpts{
 			Name: "cleat_kv_throttled_seconds_total",
 			Help: "Seconds for which writes were throttled to the rate of Pebble's compactions.",
-		}),
-		rested: f.NewCounter(prometheus.CounterOpts{
-			Name: "cleat_kv_rested_seconds_total",
-			Help: "Deprecated: use cleat_kv_throttled_seconds_total.",
 		}),
 
 		putBytes: f.NewGauge(prometheus.GaugeOpts{
@@ -135,7 +130,7 @@ func (m *metrics) observeCommit(start time.Time) {
 	}
 }
 
-func (m *metrics) countEvents(events []eventcache.Event) {
+func (m *metrics) countEvents(events []cache.Event) {
 	puts, deleted, bytes := 0, 0, 0
 	for _, e := range events {
 		switch {

@@ -158,7 +158,7 @@ func (m *model) read(r Range, o ReadOptions, current int64) (Result, error) {
 		}
 	}
 	if o.sorted() {
-		sortRecords(res.Records, o)
+		slices.SortStableFunc(res.Records, recordOrder(o))
 	}
 	if o.Limit > 0 && int64(len(res.Records)) > o.Limit {
 		res.Records, res.More = res.Records[:o.Limit], true

@@ -15,9 +15,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/cleatd/cleat/internal/compressed"
-	"github.com/cleatd/cleat/internal/testsupport/unraced"
+	"github.com/cleatd/cleat/kv/internal/cache"
 	"github.com/cleatd/cleat/kv/internal/codec"
-	"github.com/cleatd/cleat/kv/internal/recordcache"
+	"github.com/cleatd/cleat/test/support/unraced"
 )
 
 // pair is a store with its model.
@@ -88,13 +88,20 @@ func (p *pair) write() {
 		p.t.Fatal(err)
 	}
 	p.save()
+	largeRecords(p.t, p.store)
 }
 
-// put compresses some values after the first entries, which upgrades the store.
+// put writes values of all sizes. It compresses some after the first entries, which upgrades
+// the store, and later upgrades it again.
 func (p *pair) put(txn *Txn, key string) {
 	value, lease := fmt.Append(nil, p.rand.IntN(1000)), p.rand.Int64N(2)
-	if p.index > 30 && p.rand.IntN(3) == 0 {
-		value = compressible(p.rand, compressed.MinLen+p.rand.IntN(5)/4*recordcache.MaxRecord)
+	if p.rand.IntN(3) == 0 {
+		value = compressible(p.rand, compressed.MinLen+p.rand.IntN(5)/3*cache.MaxRecord)
+	}
+	if p.index > 45 {
+		txn.batch.Upgrade(FormatHeads)
+	}
+	if p.index > 30 && len(value) >= compressed.MinLen && p.rand.IntN(2) == 0 {
 		txn.PutCompressed([]byte(key), compressed.Compress(value), lease)
 	} else {
 		txn.Put([]byte(key), value, lease)

@@ -11,15 +11,17 @@ import (
 )
 
 const (
-	// prefetchers does not depend on the cores, because a look-up may wait for the disk.
+	// prefetchers is the number of goroutines. It does not depend on the number of cores, because a
+	// look-up may wait for the disk.
 	prefetchers = 8
 	// keysPerPrefetcher is the least number of look-ups that is worth a goroutine and an iterator.
 	keysPerPrefetcher = 8
 	// minPrefetch is the least number of look-ups that two goroutines share.
 	minPrefetch = 2 * keysPerPrefetcher
 
-	// Larger keys and records are left to the batch, which reads one at a time. A head
-	// contains its key, and an iterator holds the blocks that it has read last.
+	// Prefetch skips keys above maxPrefetchKey, and records from before FormatHeads above
+	// maxPrefetchRecord; the batch reads those one at a time. This limits the memory: a head contains
+	// its key, and an iterator holds the blocks that it has read last.
 	maxPrefetchKey    = 512
 	maxPrefetchRecord = 64 << 10
 )
@@ -110,11 +112,11 @@ func (s *Store) lookUp(all []lookup) error {
 			if value := it.LazyValue(); value.Len() > maxPrefetchRecord {
 				continue
 			}
-			record, err := it.record()
+			h, err := it.head()
 			if err != nil {
 				return err
 			}
-			l.head = record.CloneWithoutValue()
+			l.head = h.record.CloneWithoutValue()
 		}
 		l.done = true
 	}

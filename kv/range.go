@@ -13,8 +13,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/cleatd/cleat/internal/keyrange"
+	"github.com/cleatd/cleat/kv/internal/cache"
 	"github.com/cleatd/cleat/kv/internal/codec"
-	"github.com/cleatd/cleat/kv/internal/countcache"
 )
 
 // Range selects keys like etcd's requests. An empty End selects only Key. An
@@ -49,7 +49,7 @@ type ReadOptions struct {
 // Result is the result of a read.
 type Result struct {
 	Records  []Record
-	Count    int64 // of the whole range, whatever the limit and the revision bounds
+	Count    int64 // the number of keys in the range, regardless of the limit and the revision bounds
 	More     bool  // the limit cut the result
 	Revision int64 // the store's current revision, not the requested one
 
@@ -87,6 +87,17 @@ func (o ReadOptions) newestOnly() bool {
 // the records have to be sorted or cut after reading.
 func (o ReadOptions) framesSuffice() bool {
 	return o.FramesOnly && !o.sorted() && (o.Limit <= 0 || o.readLimit() == o.Limit)
+}
+
+// needsValues reports whether the result has values, or depends on them.
+func (o ReadOptions) needsValues() bool {
+	return !o.CountOnly && (!o.KeysOnly || o.SortTarget == pb.RangeRequest_VALUE)
+}
+
+// lastKeys reports whether the result consists of the last Limit keys of the range.
+func (o ReadOptions) lastKeys() bool {
+	return o.Limit > 0 && !o.CountOnly && !o.bounded() &&
+		o.SortTarget == pb.RangeRequest_KEY && o.SortOrder == pb.RangeRequest_DESCEND
 }
 
 func (o ReadOptions) bounded() bool {
@@ -133,8 +144,8 @@ type collector struct {
 	// remaining keys.
 	chunkBytes, bytes int
 
-	counter *countcache.Counter // nil: every key is counted
-	top     *topRecords         // if set, it has the records
+	counter *cache.Counter // nil: every key is counted
+	top     *topRecords    // if set, it collects the records instead
 }
 
 func newCollector(db database, o ReadOptions) *collector {
@@ -168,17 +179,30 @@ func (c *collector) full() bool {
 		c.options.Limit > 0 && c.taken > c.options.Limit // a filtered read takes one more, to know that there are more
 }
 
-// add adds a copy of r.
-func (c *collector) add(r codec.Stored) error {
+// add counts a key that exists, and copies its record if the result needs it.
+func (c *collector) add(k Visited) error {
 	c.count++
-	if c.full() || c.bounded && !c.options.inBounds(r.Head()) {
+	if c.full() {
 		return nil
 	}
-	if c.options.KeysOnly && c.options.SortTarget != pb.RangeRequest_VALUE {
+	h, err := k.head()
+	if err != nil || c.bounded && !c.options.inBounds(h.record.Head()) {
+		return err
+	}
+	r := h.record
+	switch {
+	case !c.options.needsValues():
 		r = r.WithoutValue()
+	case h.large && c.top != nil && c.options.SortTarget != pb.RangeRequest_VALUE:
+		return c.top.add(r, true) // most records drop out again
+	case h.large:
+		r, err = k.it.whole(h)
+		if err != nil {
+			return err
+		}
 	}
 	if c.top != nil {
-		return c.top.add(r)
+		return c.top.add(r, false)
 	}
 	if size := c.frames.newBlockSize(r); size > 0 && c.options.Reserve != nil {
 		if err := c.options.Reserve(size); err != nil {
@@ -197,6 +221,14 @@ func (c *collector) add(r codec.Stored) error {
 	return nil
 }
 
+// completeTop reads the large records that a sorted read with a limit has chosen by their heads.
+func (c *collector) completeTop(it diskIter) error {
+	if c.top == nil {
+		return nil
+	}
+	return c.top.complete(it.largeRecord)
+}
+
 func (c *collector) result(rev int64) Result {
 	o := c.options
 	res := Result{Records: c.records, Count: c.count, Revision: rev}
@@ -206,9 +238,11 @@ func (c *collector) result(rev int64) Result {
 	res.More = o.readLimit() > 0 && c.count > o.Limit
 	switch {
 	case c.top != nil:
-		res.Records, res.More = c.top.sorted(), c.top.cut
+		res.Records, res.More = c.top.sorted(), c.top.cut || o.lastKeys() && c.count > o.Limit
+	case o.sorted() && o.SortTarget == pb.RangeRequest_KEY:
+		slices.Reverse(res.Records)
 	case o.sorted():
-		sortRecords(res.Records, o)
+		slices.SortStableFunc(res.Records, recordOrder(o))
 	default:
 		res.Frames = c.frames.blocks
 	}
@@ -222,8 +256,6 @@ func (c *collector) result(rev int64) Result {
 	}
 	return res
 }
-
-func sortRecords(records []Record, o ReadOptions) { slices.SortStableFunc(records, recordOrder(o)) }
 
 func recordOrder(o ReadOptions) func(a, b Record) int {
 	by := map[pb.RangeRequest_SortTarget]func(a, b Record) int{
@@ -258,7 +290,7 @@ func (s *Store) Range(r Range, o ReadOptions) (_ Result, err error) {
 			return Result{Revision: rev}, err
 		}
 		c := newCollector(s.db, o)
-		if len(r.End) > 0 && (c.limit > 0 || o.CountOnly) {
+		if len(r.End) > 0 && (c.limit > 0 || o.CountOnly || o.lastKeys()) {
 			c.counter = s.rangeCounts.Counter(r.End, main)
 		}
 		err = s.read(r, main, c)
@@ -287,10 +319,45 @@ func (s *Store) read(r Range, main int64, c *collector) (err error) {
 }
 
 // collect adds the keys of r at revision main, from an iterator over them.
-func (c *collector) collect(it diskIter, r Range, main int64) error {
-	if len(r.End) == 0 {
-		return c.collectOne(it, r.Key, main)
+func (c *collector) collect(it diskIter, r Range, main int64) (err error) {
+	switch {
+	case len(r.End) == 0:
+		err = c.collectOne(it, r.Key, main)
+	case c.options.lastKeys():
+		err = c.collectLast(it, r, main)
+	default:
+		err = c.collectAll(it, r, main)
 	}
+	if err != nil {
+		return err
+	}
+	return c.completeTop(it)
+}
+
+func (c *collector) collectOne(it diskIter, key []byte, main int64) error {
+	if _, exists, err := it.seekKey(appendVersionedKey(nil, key, seekVersion(main))); err != nil || !exists {
+		return err
+	}
+	return c.add(Visited{it: it})
+}
+
+// collectLast counts the keys, and reads only the last ones.
+func (c *collector) collectLast(it diskIter, r Range, main int64) error {
+	all := newCollector(c.db, ReadOptions{CountOnly: true, Reserve: c.options.Reserve})
+	all.counter, c.counter = c.counter, nil
+	err := all.collectAll(it, r, main)
+	if err == nil && all.count > c.options.Limit {
+		r, err = it.spanOfLast(c.options.Limit, main, c.visit)
+	}
+	if err != nil {
+		return err
+	}
+	err = c.collectAll(it, r, main)
+	c.count = all.count
+	return err
+}
+
+func (c *collector) collectAll(it diskIter, r Range, main int64) error {
 	err := it.walkVersions(r, main, nil, func(key []byte, _ int64, exists bool) error {
 		if err := c.visit(); err != nil || !exists {
 			return err
@@ -300,18 +367,14 @@ func (c *collector) collect(it diskIter, r Range, main int64) error {
 			c.count = total
 			return errCountKnown
 		}
-		if full {
-			c.count++
-			if c.chunkBytes > 0 {
-				return errChunkFull
-			}
-			return nil
+		if !full {
+			return c.add(Visited{it: it})
 		}
-		rec, err := it.record()
-		if err != nil {
-			return err
+		c.count++
+		if c.chunkBytes > 0 {
+			return errChunkFull
 		}
-		return c.add(rec)
+		return nil
 	})
 	if errors.Is(err, errCountKnown) {
 		return nil
@@ -320,19 +383,4 @@ func (c *collector) collect(it diskIter, r Range, main int64) error {
 		c.counter.Finish(c.count)
 	}
 	return err
-}
-
-func (c *collector) collectOne(it diskIter, key []byte, main int64) error {
-	if _, exists, err := it.seekKey(appendVersionedKey(nil, key, seekVersion(main))); err != nil || !exists {
-		return err
-	}
-	if c.options.CountOnly {
-		c.count++
-		return nil
-	}
-	record, err := it.record()
-	if err != nil {
-		return err
-	}
-	return c.add(record)
 }

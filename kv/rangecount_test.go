@@ -10,8 +10,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/cleatd/cleat/internal/testsupport/unraced"
-	"github.com/cleatd/cleat/kv/internal/countcache"
+	"github.com/cleatd/cleat/kv/internal/cache"
+	"github.com/cleatd/cleat/test/support/unraced"
 )
 
 // A read with a limit returns the count of the whole range, cached or not.
@@ -106,7 +106,7 @@ func TestRangeCount_IncludesReplayedKeysOfAnyVersion(t *testing.T) {
 	defer s.Close()
 	for main := int64(2); main <= 3; main++ {
 		b := s.NewBatch()
-		for sub := range uint32(countcache.MinKeys) {
+		for sub := range uint32(cache.MinCountedKeys) {
 			key := fmt.Appendf(nil, "k%d/%d", main, sub)
 			b.Replay(Change{Main: main, Sub: sub, Key: key, Record: NewRecord(key, nil, 1, main, 2, 0)})
 		}
@@ -116,7 +116,7 @@ func TestRangeCount_IncludesReplayedKeysOfAnyVersion(t *testing.T) {
 			t.Fatal(err)
 		}
 		got, err := s.Range(Range{Key: []byte("k"), End: []byte("l")}, ReadOptions{CountOnly: true})
-		if want := (main - 1) * countcache.MinKeys; err != nil || got.Count != want {
+		if want := (main - 1) * cache.MinCountedKeys; err != nil || got.Count != want {
 			t.Errorf("revision %d: %d keys, %v, want %d", main, got.Count, err, want)
 		}
 	}

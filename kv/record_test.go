@@ -14,7 +14,7 @@ func FuzzRecord(f *testing.F) {
 		r := Record(b)
 		_, _, _, _, _, _ = r.Key(), r.Value(), r.CreateRevision(), r.ModRevision(), r.Version(), r.Lease()
 		_ = Record(codec.Stored(r).CloneWithoutValue())
-		_, _, _ = decodeVersionedValue(b)
+		_, _ = decodeHead(b)
 		_, _ = decodeHistory(b)
 		_, _, _, _ = decodeVersionedKey(b)
 		_, _ = decodeHistoryKey(b)

@@ -13,13 +13,13 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/cleatd/cleat/kv/internal/recordcache"
+	"github.com/cleatd/cleat/kv/internal/cache"
 )
 
 const beyondHead = 256 // the size of a value that the cache keeps only after a read
 
 // limitRecordCache gives a new store the smallest cache, which holds 256 short records.
-func limitRecordCache(s *Store) { s.recordCache = recordcache.New(1) }
+func limitRecordCache(s *Store) { s.recordCache = cache.NewRecords(1) }
 
 func leaseKey(i int) []byte { return fmt.Appendf(nil, "/registry/leases/kube-node-lease/node-%07d", i) }
 
@@ -27,8 +27,8 @@ func leaseKey(i int) []byte { return fmt.Appendf(nil, "/registry/leases/kube-nod
 // theirs. So the expected result follows from the revision in the response.
 func TestRecordCache_ReadsMatchTheRevision(t *testing.T) {
 	t.Run("small records", func(t *testing.T) { testReadsOfRevisions(t, 5) })
-	t.Run("records that evict each other", func(t *testing.T) { testReadsOfRevisions(t, recordcache.MaxRecord-100) })
-	t.Run("large records", func(t *testing.T) { testReadsOfRevisions(t, recordcache.MaxRecord) })
+	t.Run("records that evict each other", func(t *testing.T) { testReadsOfRevisions(t, cache.MaxRecord-100) })
+	t.Run("large records", func(t *testing.T) { testReadsOfRevisions(t, cache.MaxRecord) })
 }
 
 func testReadsOfRevisions(t *testing.T, valueBytes int) {

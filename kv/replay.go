@@ -45,7 +45,7 @@ func (b *Batch) ReplayAll(changes iter.Seq[Change], each func(c Change, previous
 // replayer collects consecutive deletions of ascending keys in lists.
 type replayer struct {
 	batch *Batch
-	open  largeDelete // without keys if there is none
+	open  largeDelete // the list that is being filled; its keys are nil if there is none
 }
 
 func (r *replayer) add(c Change) (previous Record, err error) {

@@ -83,8 +83,8 @@ func (p *PreparedRestore) validate() error {
 	switch f, known := p.tables.numbers[metaFormat]; {
 	case !known:
 		return fmt.Errorf("%w: it has no format", ErrDamagedCheckpoint)
-	case f > upgradedFormat:
-		return fmt.Errorf("%w %d of a checkpoint, this version reads up to %d", ErrFormat, f, upgradedFormat)
+	case f > newestFormat:
+		return fmt.Errorf("%w %d of a checkpoint, this version reads up to %d", ErrFormat, f, newestFormat)
 	}
 	if have := p.store.AppliedIndex(); p.Index() < have {
 		return fmt.Errorf("%w: it is at index %d, the store at %d", ErrOldCheckpoint, p.Index(), have)
@@ -134,8 +134,8 @@ func (p *PreparedRestore) Install() error {
 type tableBuilder struct {
 	*engine.TableWriter
 	visitTable func(table byte, key, value []byte) error // may be nil
-	numbers    map[string]uint64                         // of the meta keys
-	last       []byte                                    // key
+	numbers    map[string]uint64                         // the values of the numeric meta keys
+	last       []byte                                    // the last key that was added
 }
 
 func (b *tableBuilder) add(key, value []byte) error {

@@ -14,8 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/cleatd/cleat/kv/internal/corruption"
-	"github.com/cleatd/cleat/kv/internal/pebblefs"
+	"github.com/cleatd/cleat/kv/internal/engine"
 )
 
 // Salvage opens the store in source, which it only reads, in ever older versions: the newest
@@ -27,11 +26,11 @@ import (
 // nothing may be written to it. Other errors come without a store.
 func Salvage(source string, o Options) iter.Seq2[*Store, error] {
 	return func(yield func(*Store, error) bool) {
-		if err := corruption.CheckFiles(vfs.Default, source); errors.Is(err, ErrFormat) || errors.Is(err, os.ErrPermission) {
+		if err := engine.CheckFiles(vfs.Default, source); errors.Is(err, ErrFormat) || errors.Is(err, os.ErrPermission) {
 			yield(nil, err)
 			return
 		}
-		for _, version := range append(pebblefs.Overlays(source), nil) {
+		for _, version := range append(engine.Overlays(source), nil) {
 			if !yield(openVersion(version, o)) {
 				return
 			}
@@ -39,7 +38,7 @@ func Salvage(source string, o Options) iter.Seq2[*Store, error] {
 	}
 }
 
-func openVersion(version *pebblefs.Overlay, o Options) (s *Store, err error) {
+func openVersion(version *engine.Overlay, o Options) (s *Store, err error) {
 	o.Dir, err = os.MkdirTemp(o.Dir, "state")
 	if err == nil && version != nil {
 		o.FS, o.overlay = version, true

@@ -2,11 +2,11 @@
 
 package kv
 
-import "github.com/cleatd/cleat/internal/ondisk"
+import "github.com/cleatd/cleat/internal/filesystem"
 
 // LiveFiles returns the files that the store depends on now, for the daemon's scrub.
 // It does not keep them from being deleted.
-func (s *Store) LiveFiles() ([]ondisk.File, error) {
+func (s *Store) LiveFiles() ([]filesystem.DiskFile, error) {
 	if s.closed.Load() {
 		return nil, ErrClosed
 	}

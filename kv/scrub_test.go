@@ -15,7 +15,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/cleatd/cleat/internal/ondisk"
+	"github.com/cleatd/cleat/internal/filesystem"
 )
 
 func openOnDisk(t *testing.T) *Store {
@@ -28,7 +28,7 @@ func openOnDisk(t *testing.T) *Store {
 	return s
 }
 
-func liveFiles(t *testing.T, s *Store) []ondisk.File {
+func liveFiles(t *testing.T, s *Store) []filesystem.DiskFile {
 	files, err := s.LiveFiles()
 	if err != nil {
 		t.Log(err) // the manifest is being replaced
@@ -120,7 +120,7 @@ func TestLiveFiles_StayIntactUnderCompactionsAndInstalls(t *testing.T) {
 			last = ctx.Err() != nil
 			for _, f := range liveFiles(t, s) {
 				err := f.Verify(unthrottled)
-				if err != nil && slices.ContainsFunc(liveFiles(t, s), func(g ondisk.File) bool { return g.Path == f.Path }) {
+				if err != nil && slices.ContainsFunc(liveFiles(t, s), func(g filesystem.DiskFile) bool { return g.Path == f.Path }) {
 					t.Errorf("%s: %v", f.Path, err)
 				}
 			}

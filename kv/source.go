@@ -4,6 +4,7 @@ package kv
 
 import (
 	"bytes"
+	"cmp"
 	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -16,12 +17,15 @@ type source struct {
 	db      database
 	view    *pebble.Iterator // if set, the read sees what this iterator sees
 	tables  *pebble.Batch    // if set, the read includes this batch's writes
-	removed *removedItems    // and leaves out these; only with tables
-	direct  bool             // the read takes no lock; only for a batch, which never overlaps an installation
+	removed *removedItems    // if set, the read omits these items; requires tables
+
+	// direct makes the read skip the lock that excludes the installation of a checkpoint. Only a
+	// batch may set it, because a batch never overlaps an installation.
+	direct bool
 }
 
 func (src source) newIter(o *pebble.IterOptions) (it diskIter, err error) {
-	it.db = src.db
+	it.db, it.large = src.db, new(largeReader)
 	switch {
 	case src.view != nil:
 		it.Iterator, err = src.view.Clone(pebble.CloneOptions{IterOptions: o})
@@ -63,8 +67,12 @@ func (src source) keysIter(r Range) (diskIter, error) {
 // methods pass their errors through database.ReadFailed, which may stop the store.
 type diskIter struct {
 	*pebble.Iterator
-	db database
+	db    database
+	large *largeReader
 }
+
+// Close releases the iterator, and the one for its large records.
+func (it diskIter) Close() error { return cmp.Or(it.large.close(), it.Iterator.Close()) }
 
 func (it diskIter) err() error {
 	if err := it.Error(); err != nil {
@@ -82,15 +90,11 @@ func (it diskIter) cloneRecord() (codec.Stored, error) {
 // record returns the record under the iterator; it is valid until the
 // iterator moves.
 func (it diskIter) record() (codec.Stored, error) {
-	v, err := it.ValueAndErr()
+	h, err := it.head()
 	if err != nil {
-		return nil, it.db.ReadFailed(err)
+		return nil, err
 	}
-	_, record, err := decodeVersionedValue(v)
-	if err != nil {
-		return nil, it.db.ReadFailed(err)
-	}
-	return record, nil
+	return it.whole(h)
 }
 
 // seekKey moves to the first version of one key at or after seek, and returns its revision.
@@ -131,18 +135,11 @@ func (it diskIter) walkVersions(r Range, main int64, steps *atomic.Uint64,
 		atKey := true // otherwise the key was created after main, and the iterator has left it
 		if newest > main {
 			seek = appendVersionedKey(seek[:0], key, seekVersion(main))
-			key = seek[1 : len(seek)-10]
-			var next []byte
-			ok = it.SeekGE(seek)
-			if !ok {
-				err = it.Error()
-			} else {
-				next, _, deleted, err = decodeVersionedKey(it.Key())
-			}
+			key = seek[1 : len(seek)-versionedKeyOverhead+1]
+			ok, atKey, deleted, err = it.skipNewer(seek, key, main)
 			if err != nil {
-				return it.db.ReadFailed(err)
+				return err
 			}
-			atKey = ok && bytes.Equal(next, key)
 		}
 		if err := fn(key, newest, atKey && !deleted); err != nil {
 			return err
@@ -154,7 +151,89 @@ func (it diskIter) walkVersions(r Range, main int64, steps *atomic.Uint64,
 	return it.err()
 }
 
+// versionSteps is the number of versions that cost about as much to pass as a seek does.
+const versionSteps = 6
+
+// skipNewer moves from a version of a key after revision main to seek, the position of main
+// among its versions. ok is false at the iterator's end, and atKey if the key has no such version.
+func (it diskIter) skipNewer(seek, key []byte, main int64) (ok, atKey, deleted bool, _ error) {
+	for steps := 0; ; steps++ {
+		if steps < versionSteps {
+			ok = it.Next()
+		} else {
+			ok = it.SeekGE(seek)
+		}
+		if !ok {
+			return false, false, false, it.err()
+		}
+		next, version, deleted, err := decodeVersionedKey(it.Key())
+		if err != nil {
+			return false, false, false, it.db.ReadFailed(err)
+		}
+		atKey = bytes.Equal(next, key)
+		if !atKey || version <= main {
+			return true, atKey, deleted, nil
+		}
+	}
+}
+
+// spanOfLast walks backwards from the iterator's upper bound, and returns the smallest range with the
+// last n keys that exist at revision main. It calls step for each key, and stops at its error.
+func (it diskIter) spanOfLast(n, main int64, step func() error) (span Range, _ error) {
+	for ok := it.Last(); ok && n > 0; {
+		key, _, _, err := decodeVersionedKey(it.Key())
+		if err != nil {
+			return Range{}, it.db.ReadFailed(err)
+		}
+		span.Key = append(span.Key[:0], key...)
+		var exists bool
+		ok, exists, err = it.passBackwards(span.Key, main)
+		if err = cmp.Or(err, step()); err != nil {
+			return Range{}, err
+		}
+		if !exists {
+			continue
+		}
+		n--
+		if span.End == nil {
+			span.End = append(bytes.Clone(span.Key), 0)
+		}
+	}
+	return span, it.err()
+}
+
+// passBackwards moves from the oldest version of a key to that of the previous key, and reports
+// whether the key exists at revision main. ok is false at the iterator's beginning.
+func (it diskIter) passBackwards(key []byte, main int64) (ok, exists bool, err error) {
+	for range versionSteps {
+		at, version, deleted, err := decodeVersionedKey(it.Key())
+		switch {
+		case err != nil:
+			return false, false, it.db.ReadFailed(err)
+		case !bytes.Equal(at, key):
+			return true, exists, nil
+		case version <= main:
+			exists = !deleted
+		}
+		if !it.Prev() {
+			return false, exists, it.err()
+		}
+	}
+	_, exists, err = it.seekKey(appendVersionedKey(nil, key, seekVersion(main)))
+	if err != nil {
+		return false, false, err
+	}
+	return it.SeekLT(appendPrefix(nil, key)), exists, it.err()
+}
+
 func (it diskIter) change() (change, error) {
+	c, err := it.peekChange()
+	c.key = bytes.Clone(c.key)
+	return c, err
+}
+
+// peekChange is change with a key that is valid only until the iterator moves.
+func (it diskIter) peekChange() (change, error) {
 	rev, err := decodeHistoryKey(it.Key())
 	if err != nil {
 		return change{}, it.db.ReadFailed(err)
@@ -167,7 +246,6 @@ func (it diskIter) change() (change, error) {
 	if err != nil {
 		return change{}, it.db.ReadFailed(err)
 	}
-	entry.key = bytes.Clone(entry.key)
 	return change{revision: rev, historyEntry: entry}, nil
 }
 

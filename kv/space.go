@@ -4,8 +4,8 @@ package kv
 
 // Space tells the store how to treat a nearly full disk.
 type Space struct {
-	// Short makes Pebble rewrite blob files for much less garbage, so that a compaction
-	// of a small part of the data frees its space.
+	// Short makes Pebble rewrite blob files at a much lower share of garbage, so that a history
+	// compaction of a small part of the data frees its space.
 	Short bool
 	// Margin is the free space, in bytes, that Pebble compactions leave for flushes and
 	// for the raft log. Zero: a compaction that fills the disk stops the store.

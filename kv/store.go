@@ -15,11 +15,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/cleatd/cleat/kv/internal/corruption"
-	"github.com/cleatd/cleat/kv/internal/countcache"
+	"github.com/cleatd/cleat/kv/internal/cache"
 	"github.com/cleatd/cleat/kv/internal/engine"
-	"github.com/cleatd/cleat/kv/internal/eventcache"
-	"github.com/cleatd/cleat/kv/internal/recordcache"
 )
 
 var (
@@ -33,9 +30,9 @@ var (
 	ErrFailed = engine.ErrFailed
 	// ErrDamaged: a file of the store is missing or corrupt. Opening the store
 	// again fails the same way.
-	ErrDamaged = corruption.ErrCorrupt
+	ErrDamaged = engine.ErrCorrupt
 	// ErrFormat: the directory was written by a newer version.
-	ErrFormat = corruption.ErrFormat
+	ErrFormat = engine.ErrFormat
 )
 
 // Options configure a [Store].
@@ -43,15 +40,18 @@ type Options struct {
 	Dir string
 	FS  vfs.FS // nil: the operating system's
 
-	CacheBytes           int64 // size of the block cache, beside two memtables; zero: 64 MiB
+	CacheBytes           int64 // size to which the block cache may grow, beside two memtables; zero: 64 MiB
 	MemtableBytes        int64 // zero: 32 MiB
 	TableBytes           int64 // limits tables, and with them the space that a Pebble compaction needs; zero: 64 MiB
 	ValueSeparationBytes int   // records of at least this size are stored in blob files; zero: 256
-	EventCacheBytes      int   // size of the cache of recent events; zero: 16 MiB
+	EventCacheBytes      int   // size to which the cache of recent events may grow; zero: 16 MiB
 	RecordCacheBytes     int64 // size to which the cache of records may grow; zero: 64 MiB
-	LargeDeleteBytes     int   // a batch's deletions that write this much bypass the memtable; zero: an eighth of that
 
-	Space Space // until SetSpace; Pebble may compact before Open returns
+	// LargeDeleteBytes is the size from which the deletions of a batch bypass the memtable.
+	// Zero means an eighth of a memtable.
+	LargeDeleteBytes int
+
+	Space Space // applies until SetSpace is called; Pebble may compact before Open returns
 
 	Logger     *slog.Logger
 	Registerer prometheus.Registerer // nil: no metrics
@@ -66,16 +66,19 @@ type Options struct {
 	overlay bool // see Salvage
 }
 
-const defaultRecordCacheBytes = 64 << 20
+const (
+	defaultRecordCacheBytes = 64 << 20
+	firstEventCache         = 2 << 20 // see engine.Growth
+)
 
 const (
 	metaFormat    = "format"
 	metaRevision  = "revision"
 	metaApplied   = "applied"
 	metaCompacted = "compacted" // the compact revision
-	metaPrevious  = "previous"  // the compact revision before
+	metaPrevious  = "previous"  // the previous compact revision
 	metaRemoved   = "removed"   // the revision up to which the compactor has deleted old versions
-	metaHash      = "hash"      // what HashKV needs at the compact revision
+	metaHash      = "hash"      // the checksum that HashKV needs at the compact revision
 	metaSaved     = "saved"     // the bytes that compression has saved in all values ever put
 	metaReclaim   = "unsettled" // present until Pebble has freed the space of deleted versions
 )
@@ -88,9 +91,10 @@ type Store struct {
 	batchReader *batchReader
 	changes     changeLog
 
-	events      *eventcache.Cache
-	recordCache *recordcache.Cache
-	rangeCounts *countcache.Cache
+	events      *cache.Events
+	chunks      cache.Chunks
+	recordCache *cache.Records
+	rangeCounts *cache.Counts
 
 	largeDeleteBytes int
 	arenaBytes       int   // the memory of a batch's lists of deleted keys
@@ -101,12 +105,13 @@ type Store struct {
 	revision  atomic.Int64
 	compacted atomic.Int64
 	applied   atomic.Uint64
-	upgraded  atomic.Bool  // see Batch.Upgrade
+	format    atomic.Int64 // see Batch.Upgrade
 	saved     atomic.Int64 // see metaSaved
 
 	durable atomic.Uint64 // written only by Flush
 
-	batchSteps atomic.Uint64 // see BatchSteps
+	batchSteps  atomic.Uint64 // see BatchSteps
+	searchSteps atomic.Uint64 // the steps of all versionWalks; tests measure the cost of Events by it
 
 	closed  atomic.Bool
 	closing chan struct{} // closed by Close, to stop tuning
@@ -117,7 +122,7 @@ type Store struct {
 	waiting         bool          // guarded by mu; somebody waits for revisionChanged
 
 	compactor         *compactor
-	previousCompacted int64 // the compact revision before, when the content was loaded
+	previousCompacted int64 // the value of metaPrevious at Open, or at the last restore of a checkpoint
 	// newestCompaction may be one that is not committed yet.
 	newestCompaction atomic.Pointer[compaction]
 }
@@ -133,7 +138,7 @@ func Open(o Options) (*Store, error) {
 	s := &Store{
 		revisionChanged: make(chan struct{}),
 		closing:         make(chan struct{}),
-		recordCache:     recordcache.New(cmp.Or(o.RecordCacheBytes, defaultRecordCacheBytes)),
+		recordCache:     cache.NewRecords(cmp.Or(o.RecordCacheBytes, defaultRecordCacheBytes)),
 	}
 	if err := s.open(o); err != nil {
 		return nil, fmt.Errorf("open the store in %s: %w", o.Dir, err)
@@ -141,8 +146,8 @@ func Open(o Options) (*Store, error) {
 	s.largeDeleteBytes = cmp.Or(o.LargeDeleteBytes, int(s.db.Options.MemTableSize/8))
 	s.arenaBytes = 2 * int(s.db.Options.MemTableSize)
 	s.batchReader = newBatchReader(s)
-	s.events = eventcache.New(cmp.Or(o.EventCacheBytes, 16<<20), s.revision.Load()+1)
-	s.rangeCounts = countcache.New(s.events)
+	s.events = cache.NewEvents(cmp.Or(o.EventCacheBytes, 16<<20), s.revision.Load()+1)
+	s.rangeCounts = cache.NewCounts(s.events)
 	s.metrics = newMetrics(o.Registerer, s)
 	if !o.overlay { // no Pebble compaction would end the throttle
 		s.tuning.Go(func() { s.db.Tune(s.closing) })
@@ -197,8 +202,8 @@ func (s *Store) loadMeta() error {
 	switch {
 	case err != nil:
 		return err
-	case uint64(have) > upgradedFormat:
-		return fmt.Errorf("%w %d, this version reads up to %d", ErrFormat, uint64(have), upgradedFormat)
+	case uint64(have) > newestFormat:
+		return fmt.Errorf("%w %d, this version reads up to %d", ErrFormat, uint64(have), newestFormat)
 	case have == 0:
 		err = s.db.Set(metaKey(metaFormat), encodeNumber(format), pebble.NoSync)
 	}
@@ -213,7 +218,7 @@ func (s *Store) loadMeta() error {
 	if err != nil {
 		return err
 	}
-	s.upgraded.Store(have == upgradedFormat)
+	s.format.Store(have)
 	s.saved.Store(saved)
 	s.previousCompacted = previous
 	s.compacted.Store(compacted)

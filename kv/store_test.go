@@ -16,7 +16,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/kv/internal/engine"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 func open(t testing.TB, fs vfs.FS) *Store {
@@ -100,6 +101,35 @@ func TestClose_MakesEverythingDurable(t *testing.T) {
 	again := open(t, fs.CrashClone(vfs.CrashCloneCfg{}))
 	if again.Revision() != 2 || again.AppliedIndex() != 1 {
 		t.Errorf("revision %d, applied %d", again.Revision(), again.AppliedIndex())
+	}
+}
+
+func TestFlush_DoesNotSpinOnABrokenDisk(t *testing.T) {
+	const attempts = 10
+	var created atomic.Int64
+	retried := make(chan struct{})
+	disk := errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if op.Kind != errorfs.OpCreate || !strings.HasSuffix(op.Path, ".sst") {
+			return nil
+		}
+		if created.Add(1) == attempts {
+			close(retried)
+		}
+		return errorfs.ErrInjected
+	}))
+	s, err := Open(Options{Dir: "db", FS: disk, Fatal: func(error) {}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	put(t, s, 1, "a", "1")
+	began := time.Now()
+	if err := s.Flush(); !errors.Is(err, ErrFailed) {
+		t.Fatalf("flush: %v, want ErrFailed", err)
+	}
+	<-retried
+	if took := time.Since(began); took < (attempts-1)*engine.BackgroundBackoff {
+		t.Errorf("%d attempts in %v", attempts, took)
 	}
 }
 
@@ -234,7 +264,7 @@ func flip(t *testing.T, fs vfs.FS, path string, at int64) {
 func TestFormat_NewerDirectoryIsRefused(t *testing.T) {
 	fs := vfs.NewMem()
 	s := open(t, fs)
-	if err := s.db.Set(metaKey(metaFormat), encodeNumber(upgradedFormat+1), pebble.NoSync); err != nil {
+	if err := s.db.Set(metaKey(metaFormat), encodeNumber(newestFormat+1), pebble.NoSync); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.Close(); err != nil {

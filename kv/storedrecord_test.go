@@ -11,7 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/cleatd/cleat/internal/compressed"
-	"github.com/cleatd/cleat/kv/internal/recordcache"
+	"github.com/cleatd/cleat/kv/internal/cache"
 )
 
 // compressible returns a value that shrinks to about a quarter.
@@ -106,7 +106,7 @@ func readAfter(t *testing.T, reader string, write func(*Txn)) (string, error) {
 }
 
 func TestCompressedRecord_ReadsLikeAPlainOne(t *testing.T) {
-	for _, size := range []int{compressed.MinLen, 8 * recordcache.MaxRecord} {
+	for _, size := range []int{compressed.MinLen, 8 * cache.MaxRecord} {
 		value := compressible(rand.New(rand.NewPCG(1, 1)), size)
 		for name := range readers {
 			want, wantErr := readAfter(t, name, func(txn *Txn) { txn.Put([]byte("k"), value, -7) })
@@ -194,17 +194,17 @@ func TestUpgrade_TakesEffectWithItsBatchAndLasts(t *testing.T) {
 		}
 	}
 	discarded := s.NewBatch()
-	discarded.Upgrade()
+	discarded.Upgrade(FormatCompressed)
 	discarded.Close()
 	want(format, kindPut)
 
-	commit(t, s, func(txn *Txn) { txn.batch.Upgrade() })
-	want(upgradedFormat, kindUpdate)
+	commit(t, s, func(txn *Txn) { txn.batch.Upgrade(FormatCompressed) })
+	want(FormatCompressed, kindUpdate)
 
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
 	s = open(t, fs)
 	defer s.Close()
-	want(upgradedFormat, kindUpdate)
+	want(FormatCompressed, kindUpdate)
 }

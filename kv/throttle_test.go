@@ -50,9 +50,5 @@ func throttledSeconds(t *testing.T, s *Store) float64 {
 	if err := s.metrics.throttled.Write(&m); err != nil {
 		t.Fatal(err)
 	}
-	var old dto.Metric
-	if err := s.metrics.rested.Write(&old); err != nil || old.GetCounter().GetValue() != m.GetCounter().GetValue() {
-		t.Errorf("the deprecated metric has %v, want %v: %v", old.GetCounter(), m.GetCounter(), err)
-	}
 	return m.GetCounter().GetValue()
 }

@@ -13,22 +13,28 @@ import (
 	"github.com/cleatd/cleat/kv/internal/codec"
 )
 
-// topRecords keeps the first records in the order of a sorted read with a limit. Of equal ones,
-// those with lower keys come first in both directions, as after etcd's stable sort.
+// topRecords keeps the first records in the order of a sorted read with a limit. Among records that
+// sort as equal, lower keys come first in both sort directions, as in a read without a limit.
+// etcd's sort is not stable.
 type topRecords struct {
 	db      database
 	options ReadOptions
 	order   func(a, b Record) int
 
-	records []Record // once there are options.Limit, a heap with the last in order at its root
-	cut     bool     // there were more
-	buffer  []byte   // for values that are expanded to compare them
+	records []topRecord // becomes a heap at options.Limit records, with the one that sorts last at its root
+	cut     bool        // the limit has excluded some records
+	buffer  []byte      // for values that are expanded to compare them
 
 	held, reserved int // bytes
 }
 
+type topRecord struct {
+	Record
+	onlyHead bool // Record is the head of a large record, until complete reads the rest
+}
+
 // recordOverhead is about the memory of a kept record, beside its bytes.
-const recordOverhead = 64
+const recordOverhead = 96
 
 func newTopRecords(db database, o ReadOptions) *topRecords {
 	by := recordOrder(o)
@@ -37,10 +43,10 @@ func newTopRecords(db database, o ReadOptions) *topRecords {
 }
 
 // add copies a record if it is among the first so far.
-func (t *topRecords) add(r codec.Stored) error {
+func (t *topRecords) add(r codec.Stored, onlyHead bool) error {
 	if int64(len(t.records)) < t.options.Limit {
 		kept, err := t.keep(r, nil)
-		t.records = append(t.records, kept)
+		t.records = append(t.records, topRecord{kept, onlyHead})
 		if err == nil && int64(len(t.records)) == t.options.Limit {
 			heap.Init(t)
 		}
@@ -51,14 +57,34 @@ func (t *topRecords) add(r codec.Stored) error {
 	if t.options.SortTarget == pb.RangeRequest_VALUE {
 		compared, err = expandIn(t.db, &t.buffer, r)
 	}
-	if err != nil || t.order(compared, t.records[0]) > 0 {
+	last := &t.records[0]
+	if err != nil || t.order(compared, last.Record) > 0 {
 		return err
 	}
-	t.records[0], err = t.keep(r, t.records[0])
+	last.onlyHead = onlyHead
+	last.Record, err = t.keep(r, last.Record)
 	if err == nil {
 		heap.Fix(t, 0)
 	}
 	return err
+}
+
+// complete replaces heads by the records that read returns for them.
+func (t *topRecords) complete(read func(head Record) (codec.Stored, error)) error {
+	for i, r := range t.records {
+		if !r.onlyHead {
+			continue
+		}
+		whole, err := read(r.Record)
+		if err != nil {
+			return err
+		}
+		t.records[i].Record, err = t.keep(whole, r.Record)
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // keep returns an expanded copy of r. It reuses the memory of the record that r replaces, if
@@ -90,14 +116,20 @@ func (t *topRecords) reserve(total int) error {
 }
 
 func (t *topRecords) sorted() []Record {
-	slices.SortFunc(t.records, t.order)
-	return t.records
+	records := make([]Record, len(t.records))
+	for i, r := range t.records {
+		records[i] = r.Record
+	}
+	slices.SortFunc(records, t.order)
+	return records
 }
 
 // These methods implement heap.Interface. The heap neither grows nor shrinks.
 
-func (t *topRecords) Len() int           { return len(t.records) }
-func (t *topRecords) Less(i, j int) bool { return t.order(t.records[i], t.records[j]) > 0 }
-func (t *topRecords) Swap(i, j int)      { t.records[i], t.records[j] = t.records[j], t.records[i] }
-func (t *topRecords) Push(any)           { panic("kv: the heap of a sorted read has a fixed size") }
-func (t *topRecords) Pop() any           { panic("kv: the heap of a sorted read has a fixed size") }
+func (t *topRecords) Len() int { return len(t.records) }
+func (t *topRecords) Less(i, j int) bool {
+	return t.order(t.records[i].Record, t.records[j].Record) > 0
+}
+func (t *topRecords) Swap(i, j int) { t.records[i], t.records[j] = t.records[j], t.records[i] }
+func (t *topRecords) Push(any)      { panic("kv: the heap of a sorted read has a fixed size") }
+func (t *topRecords) Pop() any      { panic("kv: the heap of a sorted read has a fixed size") }

@@ -9,6 +9,7 @@ import (
 	"reflect"
 	"testing"
 
+	"github.com/cockroachdb/pebble/v2"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/cleatd/cleat/internal/compressed"
@@ -58,5 +59,70 @@ func TestRange_SortedOrFilteredReservesAboutItsLimit(t *testing.T) {
 				t.Errorf("%+v without memory: %v", o, err)
 			}
 		}
+	}
+}
+
+// newChurnedStore has keys with up to 3*versionSteps versions, of which some are tombstones.
+func newChurnedStore(t *testing.T) *Store {
+	t.Helper()
+	s, random := newStore(t), rand.New(rand.NewPCG(1, 2))
+	for round := range 3 * versionSteps {
+		commit(t, s, func(txn *Txn) {
+			for i := range 60 {
+				key := fmt.Appendf(nil, "k%02d", i)
+				switch chance := random.IntN(3 * versionSteps); {
+				case chance > i%(3*versionSteps):
+				case random.IntN(3) == 0:
+					txn.Delete(Range{Key: key}, false)
+				default:
+					txn.Put(key, []byte{byte(round)}, 0)
+				}
+			}
+		})
+	}
+	return s
+}
+
+func TestRange_LastKeysAreTheEndOfTheWholeAtEveryRevision(t *testing.T) {
+	s := newChurnedStore(t)
+	for _, r := range []Range{everything, {Key: []byte("k10"), End: []byte("k40")}} {
+		for rev := int64(2); rev <= s.Revision(); rev++ {
+			o := ReadOptions{Revision: rev, SortOrder: pb.RangeRequest_DESCEND}
+			all, err := s.Range(r, o)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for o.Limit = 1; o.Limit <= all.Count; o.Limit++ {
+				got, err := s.Range(r, o)
+				if err != nil || got.More != (o.Limit < all.Count) || got.Count != all.Count ||
+					!reflect.DeepEqual(got.Records, all.Records[:o.Limit]) {
+					t.Fatalf("%q, %+v: the result is not the beginning of the whole: %v", r, o, err)
+				}
+			}
+		}
+	}
+}
+
+func TestRange_LastKeysPassDeletedOnesWithoutSeeks(t *testing.T) {
+	const deleted = 100
+	s := newStore(t)
+	commit(t, s, func(txn *Txn) {
+		txn.Put([]byte("a"), nil, 0)
+		for i := range deleted {
+			txn.Put(fmt.Appendf(nil, "b%03d", i), nil, 0)
+		}
+	})
+	commit(t, s, func(txn *Txn) { txn.Delete(Range{Key: []byte("b"), End: []byte("c")}, false) })
+	it, err := s.source().keysIter(everything)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer it.Close()
+	span, err := it.spanOfLast(1, s.Revision(), func() error { return nil })
+	if err != nil || string(span.Key) != "a" || string(span.End) != "a\x00" {
+		t.Errorf("got %q, %v", span, err)
+	}
+	if seeks := it.Stats().ReverseSeekCount[pebble.InterfaceCall]; seeks > 1 {
+		t.Errorf("%d seeks for %d deleted keys", seeks, deleted)
 	}
 }

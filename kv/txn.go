@@ -3,16 +3,17 @@
 package kv
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 
 	"github.com/cleatd/cleat/internal/compressed"
+	"github.com/cleatd/cleat/kv/internal/cache"
 	"github.com/cleatd/cleat/kv/internal/codec"
-	"github.com/cleatd/cleat/kv/internal/eventcache"
 )
 
-// Txn is one transaction of a Batch. All its changes have the same revision,
-// and it may change a key only once, unless [Txn.AllowRepeats] was called. Each transaction sees the changes of those
+// Txn is one transaction of a Batch. All its changes have the same revision, and it may change a
+// key only once, unless [Txn.AllowRepeats] was called. Each transaction sees the changes of those
 // before it.
 type Txn struct {
 	batch *Batch
@@ -22,12 +23,12 @@ type Txn struct {
 	ranges int
 
 	repeated func(key []byte) bool // see AllowRepeatsOf; nil: no key
-	changed  map[string]lastChange // of the repeated keys; End writes them
+	changed  map[string]lastChange // the last changes of the repeated keys; End writes them
 }
 
-// lastChange is the place of a key that a transaction may change again.
+// lastChange locates the last change of a key that the transaction may change again.
 type lastChange struct {
-	event int // in batch.events
+	event int // the index in batch.events
 	sub   uint32
 }
 
@@ -108,9 +109,9 @@ func (t *Txn) Put(key, value []byte, lease int64) (previous Record) {
 }
 
 // PutCompressed is [Txn.Put] for a value that stays compressed until it is read. It implies
-// [Batch.Upgrade].
+// [Batch.Upgrade] to FormatCompressed.
 func (t *Txn) PutCompressed(key []byte, value compressed.Value, lease int64) (previous Record) {
-	t.batch.Upgrade()
+	t.batch.Upgrade(FormatCompressed)
 	t.batch.saved += int64(value.Len() - len(value))
 	replaced := t.latest(key, true)
 	t.write(key, codec.NewCompressed(t.nextRecord(replaced.Head(), key, nil, lease), value), replaced)
@@ -143,12 +144,9 @@ func (t *Txn) Delete(r Range, values bool) (removed []Record) {
 			if !k.Exists {
 				return nil
 			}
-			record, err := k.stored()
+			record, err := k.stored(values)
 			if err != nil {
 				return err
-			}
-			if !values {
-				record = record.WithoutValue()
 			}
 			copied, err := copies.add(record)
 			if err != nil {
@@ -181,7 +179,7 @@ func (t *Txn) write(key []byte, record, replaced codec.Stored) {
 		t.sub++
 		return
 	}
-	event := eventcache.NewEvent(key, t.base+1, deleted, record)
+	event := cache.NewEvent(key, t.base+1, deleted, record)
 	b.store.batchReader.addPending(key, codec.Version{Main: t.base + 1, Record: record})
 	if c, repeated := t.changed[string(key)]; repeated {
 		b.events[c.event], b.uncountable = event, true
@@ -196,11 +194,11 @@ func (t *Txn) write(key []byte, record, replaced codec.Stored) {
 func (b *Batch) addChange(at revision, entry historyEntry, record codec.Stored) {
 	b.store.batchReader.addPending(entry.key, codec.Version{Main: at.main, Record: record})
 	b.storeVersion(at, entry, record)
-	b.events = append(b.events, eventcache.NewEvent(entry.key, at.main, entry.deleted, record))
+	b.events = append(b.events, cache.NewEvent(entry.key, at.main, entry.deleted, record))
 }
 
-// maxHistoryApart limits what Commit copies, in bytes: a batch may delete millions of
-// keys.
+// maxHistoryApart limits the size of Batch.history in bytes, because Commit copies it, and a batch
+// may delete millions of keys.
 const maxHistoryApart = 1 << 20
 
 // storeVersion writes one version of a key. The history's part is kept apart until
@@ -210,18 +208,15 @@ func (b *Batch) storeVersion(at revision, entry historyEntry, record codec.Store
 	if entry.deleted {
 		record = nil
 	}
-	if b.upgraded {
+	if b.format >= FormatCompressed {
 		entry.sum = record.Checksum()
 	}
-	// encoded directly into the batch's memory
-	op := b.batch.SetDeferred(len(entry.key)+versionedKeyOverhead, versionedValueSize(at.sub, record))
-	appendVersionedKey(op.Key[:0], entry.key, encodeVersion(at.main, entry.deleted))
-	appendVersionedValue(op.Value[:0], at.sub, record)
+	setVersion(b.batch, b.format, entry.key, at, entry.deleted, record)
 	history := b.history
 	if history.Len() > maxHistoryApart {
 		history = b.batch
 	}
-	op = history.SetDeferred(historyKeySize, entry.size())
+	op := history.SetDeferred(historyKeySize, entry.size())
 	appendHistoryKey(op.Key[:0], at)
 	entry.appendTo(op.Value[:0])
 }
@@ -238,23 +233,17 @@ func (t *Txn) Range(r Range, o ReadOptions) (Result, error) {
 	}
 	c := newCollector(t.batch.store.db, o)
 	if len(r.End) == 0 && main == rev {
-		if record := t.latest(r.Key, false); record != nil {
-			err = c.add(record)
+		if record := t.latest(r.Key, !o.needsValues()); record != nil {
+			err = c.add(Visited{record: record})
 		}
 	} else {
 		err = t.batch.store.batchReader.walk(r, main, t.batch.compacted, func(k Visited) error {
 			if !k.Exists {
 				return nil
 			}
-			if c.full() {
-				return c.add(nil) // only counts
-			}
-			record, err := k.stored()
-			if err != nil {
-				return err
-			}
-			return c.add(record)
+			return c.add(k)
 		})
+		err = cmp.Or(err, c.completeTop(t.batch.store.batchReader.iter))
 	}
 	if err != nil {
 		return Result{Revision: rev}, t.batch.keepError(err)

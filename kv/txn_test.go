@@ -6,13 +6,13 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/cleatd/cleat/kv/internal/countcache"
+	"github.com/cleatd/cleat/kv/internal/cache"
 )
 
 // The one event of a key that is changed twice does not tell whether the key
 // existed before.
 func TestTxn_RepeatedChangesKeepCountsRight(t *testing.T) {
-	const keys = 2 * countcache.MinKeys
+	const keys = 2 * cache.MinCountedKeys
 	for name, change := range map[string]func(*Txn){
 		"put and delete a new key": func(txn *Txn) {
 			txn.Put([]byte("k-new"), nil, 0)

@@ -22,8 +22,10 @@ type View struct {
 	applied   uint64
 	saved     int64 // see metaSaved
 
-	salvaged bool         // see SalvageView
-	lost     *func(Range) // set if a salvaged view is not whole; a pointer keeps View comparable
+	salvaged bool // see SalvageView
+	// lost is called with the unreadable ranges of a salvaged view, and is nil if the view is whole.
+	// It is a pointer so that View stays comparable.
+	lost *func(Range)
 }
 
 // View returns a view of the store after the newest commit.
@@ -206,16 +208,16 @@ func (v *View) PackedChanges(fn func(Change, PackedRecord) error) (err error) {
 
 // intactRecord is record with the sub-revision. It verifies a compressed value.
 func (it diskIter) intactRecord() (sub uint32, _ PackedRecord, err error) {
-	value, err := it.ValueAndErr()
+	h, err := it.head()
 	if err != nil {
-		return 0, nil, it.db.ReadFailed(err)
+		return 0, nil, err
 	}
-	sub, stored, err := decodeVersionedValue(value)
+	stored, err := it.whole(h)
 	if err != nil {
-		return 0, nil, it.db.ReadFailed(err)
+		return 0, nil, err
 	}
 	if _, value := stored.Split(); value != nil && !value.Intact() {
 		_, err = expand(it.db, stored) // it succeeds if only that checksum is wrong
 	}
-	return sub, PackedRecord(stored), err
+	return h.sub, PackedRecord(stored), err
 }

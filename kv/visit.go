@@ -23,7 +23,7 @@ type Visited struct {
 
 // Record reads the record of a key that exists. It copies only a compressed one.
 func (v Visited) Record() (Record, error) {
-	record, err := v.stored()
+	record, err := v.stored(true)
 	if err != nil {
 		return nil, err
 	}
@@ -33,8 +33,8 @@ func (v Visited) Record() (Record, error) {
 // Head is Record for callers who do not need the value, which the result may lack. size is
 // that of the whole record.
 func (v Visited) Head() (head Record, size int, err error) {
-	record, err := v.stored()
-	return record.Head(), record.Size(), err
+	h, err := v.head()
+	return h.record.Head(), h.size(), err
 }
 
 // lease returns the lease ID of an existing key.
@@ -42,15 +42,27 @@ func (v Visited) lease() (int64, error) {
 	if v.record == nil && hasAttribute(v.it.Iterator, withoutLease) {
 		return 0, nil
 	}
-	record, err := v.stored()
-	return record.Head().Lease(), err
+	h, err := v.head()
+	return h.record.Head().Lease(), err
 }
 
-func (v Visited) stored() (codec.Stored, error) {
-	if v.record != nil {
-		return v.record, nil
+// stored returns the record with or without its value.
+func (v Visited) stored(withValue bool) (codec.Stored, error) {
+	h, err := v.head()
+	switch {
+	case err != nil:
+		return nil, err
+	case withValue:
+		return v.it.whole(h)
 	}
-	return v.it.record()
+	return h.record.WithoutValue(), nil
+}
+
+func (v Visited) head() (head, error) {
+	if v.record != nil {
+		return head{record: v.record}, nil
+	}
+	return v.it.head()
 }
 
 // Visit calls fn for the keys of r at a revision, in key order and including the

@@ -30,7 +30,7 @@ type clock struct {
 	deadline   moment // when the lease expires
 	checkpoint moment // when to record the remaining time; never if the lease expires before
 
-	// checkpointed: the state may contain less than the whole TTL.
+	// checkpointed is set if the replicated state may have a remaining time below the whole TTL.
 	checkpointed bool
 	// proposal is set while a checkpoint of this lease, or its reset after a
 	// renewal, is being proposed. It is closed when the result is known. Only
@@ -41,7 +41,7 @@ type clock struct {
 	removed chan struct{}
 
 	due   moment // lower bound of deadline and checkpoint; the queue is sorted by it
-	index int    // in the queue; -1 while the expiry is being proposed
+	index int    // the position in the queue; -1 while the expiry is being proposed
 }
 
 // reset restarts the clock with the remaining seconds.

@@ -16,9 +16,6 @@
 // The package knows neither the log nor the store. The state machine passes the
 // current batch as [Writer]; the daemon gives the keeper functions that
 // propose.
-//
-// This is an implementation package. The supported Go API is client, cleattest
-// and the protocols.
 package lease
 
 import (
@@ -45,7 +42,7 @@ var (
 type Lease struct {
 	ID  int64
 	TTL int64
-	// Remaining is the time with which the next leader starts: that of the last
+	// Remaining is the remaining time that the next leader gives the lease: the value of the last
 	// checkpoint, or the whole TTL.
 	Remaining int64
 	// Granted is the index of the log entry that granted the lease, never zero.
@@ -92,8 +89,7 @@ type Reader interface {
 	Scan(prefix []byte, fn func(key, value []byte) error) error
 }
 
-// Seeker returns the first key of a record from one key up to, not including,
-// another, or nil.
+// Seeker returns the first record key in [from, to), or nil if there is none.
 type Seeker interface {
 	First(from, to []byte) ([]byte, error)
 }

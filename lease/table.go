@@ -19,7 +19,7 @@ import (
 type Table struct {
 	metrics tableMetrics
 
-	mu      sync.RWMutex // written only by the goroutine that applies commands
+	mu      sync.RWMutex // only the goroutine that applies commands takes the write lock
 	leases  map[int64]Lease
 	changes *changeQueue // nil without a keeper
 }
@@ -238,7 +238,8 @@ type changeQueue struct {
 	changes []change
 }
 
-// change is a grant or a revocation. The keeper makes checkpoints itself, so it needs none.
+// change is a grant or a revocation. The keeper proposes the checkpoints itself, so they are not
+// reported to it.
 type change struct {
 	revoked bool
 	lease   Lease

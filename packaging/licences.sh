@@ -17,8 +17,8 @@ printf '%s\n' "$modules" | LC_ALL=C sort -u |
 			while read -r file; do cat "$file"; done
 	done
 printf '\n\n===== Kubernetes API schema\n\n'
-cat ctl/internal/kubevalue/NOTICE
+cat ctl/kube/NOTICE
 printf '\n\n===== uPlot\n\n'
-cat ctl/internal/ui/assets/uplot/LICENSE
+cat ctl/ui/assets/uplot/LICENSE
 printf '\n\n===== CodeMirror and yaml\n\n'
-cat ctl/internal/ui/assets/codemirror/LICENSE
+cat ctl/ui/assets/codemirror/LICENSE

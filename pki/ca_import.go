@@ -20,7 +20,6 @@ import (
 	"go.step.sm/crypto/x509util"
 
 	"github.com/cleatd/cleat/internal/certificate"
-	"github.com/cleatd/cleat/internal/pemtext"
 	"github.com/cleatd/cleat/pki/audit"
 	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/ledger"
@@ -161,7 +160,7 @@ func (a *Authority) Import(ctx context.Context, certs, private []byte, until Rot
 // key usages and name constraints that forbid it, and chains that are too large for the
 // listeners. The rotation could not complete otherwise.
 func (a *Authority) checkImport(ctx context.Context, text []byte, signer crypto.Signer, now *issuer) (generation, error) {
-	certs, err := pemtext.Certificates(text)
+	certs, err := certificate.ParsePEM(text)
 	if err != nil {
 		return generation{}, fmt.Errorf("%w: the certificates: %w", ErrImport, err)
 	}
@@ -311,7 +310,7 @@ func checkImportedChainSize(g generation, leaf *x509.Certificate) error {
 // parseSigner reads a private key in PEM: PKCS #8, or the older formats of openssl
 // for EC and RSA keys. It ignores other blocks.
 func parseSigner(text []byte) (crypto.Signer, error) {
-	blocks, err := pemtext.Blocks(text)
+	blocks, err := certificate.PEMBlocks(text)
 	if err != nil {
 		return nil, fmt.Errorf("%w: the file contains no private key in PEM: %w", ErrImport, err)
 	}

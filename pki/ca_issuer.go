@@ -71,7 +71,7 @@ func newEmbedded(ca func() *issuer, provisioners provisioner.List, options ...au
 	return authority.NewEmbedded(append(options,
 		authority.WithConfig(&config.Config{AuthorityConfig: &config.AuthConfig{
 			Provisioners: provisioners,
-			Backdate:     &provisioner.Duration{Duration: profile.Backdate},
+			Backdate:     &provisioner.Duration{Duration: certificate.Backdate},
 		}}),
 		authority.WithX509RootCerts(ca().roots...),
 		authority.WithX509CAService(newSigningService(ca)),
@@ -107,7 +107,7 @@ func (i *issuer) sign(ctx context.Context, csr *x509.CertificateRequest, p Profi
 		return nil, err
 	}
 	now := time.Now()
-	options := profileProvisioner{p}.options(s, now.Add(-profile.Backdate), roundUp(now.Add(ttl)))
+	options := profileProvisioner{p}.options(s, now.Add(-certificate.Backdate), roundUp(now.Add(ttl)))
 	return a.SignWithContext(ctx, csr, provisioner.SignOptions{}, options...)
 }
 

@@ -58,9 +58,6 @@
 //
 // Package daemon provides the replicated state as a [Ledger] and passes
 // [Authority.ClientListenerTLS] to api, which counts refusals by their reason;
-// admin/server calls the Authority for administrators. Only pki and its
+// daemon/adminserver calls the Authority for administrators. Only pki and its
 // subpackages import smallstep's library.
-//
-// This is an implementation package. The supported Go API is client, cleattest
-// and the protocols.
 package pki

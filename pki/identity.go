@@ -21,7 +21,6 @@ import (
 
 	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/internal/durable"
-	"github.com/cleatd/cleat/internal/pemtext"
 	"github.com/cleatd/cleat/pki/audit"
 	"github.com/cleatd/cleat/pki/internal/profile"
 )
@@ -73,7 +72,7 @@ func renewalTime(leaf *x509.Certificate) time.Time {
 }
 
 // issuedAt returns the time of issue: NotBefore without the backdating.
-func issuedAt(leaf *x509.Certificate) time.Time { return leaf.NotBefore.Add(profile.Backdate) }
+func issuedAt(leaf *x509.Certificate) time.Time { return leaf.NotBefore.Add(certificate.Backdate) }
 
 // renewer loads, saves and renews this member's key and certificate. It is safe for
 // concurrent use.
@@ -232,12 +231,15 @@ func (r *renewer) load() (*identity, error) {
 	if err != nil {
 		return nil, err
 	}
-	text = pemtext.Normalize(text)
+	text, err = certificate.Check(text)
+	if err != nil {
+		return nil, err
+	}
 	pair, err := tls.X509KeyPair(text, text)
 	if err != nil {
 		return nil, err
 	}
-	chain, err := pemtext.Certificates(text)
+	chain, err := certificate.ParsePEM(text)
 	if err != nil {
 		return nil, err
 	}

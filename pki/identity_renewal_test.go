@@ -23,7 +23,6 @@ import (
 
 	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/pki/internal/ledgertest"
-	"github.com/cleatd/cleat/pki/internal/profile"
 	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
 
@@ -142,7 +141,7 @@ func ping(t *testing.T, c *tls.Conn) {
 
 func TestRenewal_TimesAreSpread(t *testing.T) {
 	now := time.Now()
-	leaf := &x509.Certificate{NotBefore: now.Add(-profile.Backdate), NotAfter: now.Add(100 * time.Hour)}
+	leaf := &x509.Certificate{NotBefore: now.Add(-certificate.Backdate), NotAfter: now.Add(100 * time.Hour)}
 	early, late := now.Add(100*time.Hour), now
 	for range 1000 {
 		at := renewalTime(leaf)

@@ -9,11 +9,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/pki/audit"
-	"github.com/cleatd/cleat/pki/internal/profile"
 )
-
-// Backdate is how long before its issuance a certificate of the cluster CA is valid.
-const Backdate = profile.Backdate
 
 // scheduledDetail marks the audit events of IssueScheduled.
 const scheduledDetail = "scheduled"

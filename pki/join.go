@@ -19,7 +19,6 @@ import (
 	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/internal/durable"
 	"github.com/cleatd/cleat/internal/hexid"
-	"github.com/cleatd/cleat/internal/pemtext"
 	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/profile"
@@ -162,7 +161,7 @@ func (j *JoinAttempt) Accept(m Admission) error {
 
 // checkAdmission makes the checks that the new member will make when it opens.
 func (j *JoinAttempt) checkAdmission(m Admission) ([]*x509.Certificate, error) {
-	chain, err := pemtext.Certificates(m.Chain)
+	chain, err := certificate.ParsePEM(m.Chain)
 	if err != nil {
 		return nil, fmt.Errorf("certificate: %w", err)
 	}

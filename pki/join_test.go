@@ -15,7 +15,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/cleatd/cleat/internal/pemtext"
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/ledgertest"
 	"github.com/cleatd/cleat/pki/internal/profile"
@@ -82,7 +82,7 @@ func TestJoin_MakesAMachineAMemberThatReachesTheOthers(t *testing.T) {
 	}
 	calls := a.config.Ledger.(*ledgertest.Memory).Calls
 	b := open(t, newcomer(a, j, m))
-	chain, _ := pemtext.Certificates(m.Chain)
+	chain, _ := certificate.ParsePEM(m.Chain)
 	if !leafOf(b).Equal(chain[0]) || a.config.Ledger.(*ledgertest.Memory).Calls != calls {
 		t.Error("the new member issued itself a certificate, or called the ledger")
 	}
@@ -180,7 +180,7 @@ func TestJoin_IgnoresNamesInTheCertificateRequest(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	chain, _ := pemtext.Certificates(m.Chain)
+	chain, _ := certificate.ParsePEM(m.Chain)
 	if chain[0].Subject.CommonName != "member/0000000000000002" || chain[0].VerifyHostname("green") == nil {
 		t.Errorf("the certificate is for %s, %v", chain[0].Subject, chain[0].DNSNames)
 	}
@@ -357,12 +357,12 @@ func TestJoin_CertificateIsValidByTheSlowestAcceptedClock(t *testing.T) {
 		a := open(t, testConfig(t))
 		j := join(t, createToken(t, a, TokenRequest{}))
 		r := ask(t, j)
-		pass(profile.MaxClockDifference) // the machine's clock is this far behind
+		pass(certificate.MaxClockDifference) // the machine's clock is this far behind
 		m, err := a.Admit(t.Context(), r, 2)
 		if err != nil {
 			t.Fatal(err)
 		}
-		chain, _ := pemtext.Certificates(m.Chain)
+		chain, _ := certificate.ParsePEM(m.Chain)
 		if valid := chain[0].NotBefore; valid.After(r.Time) {
 			t.Errorf("the machine's clock is at %v, the certificate is valid from %v", r.Time, valid)
 		}

@@ -23,11 +23,8 @@ type (
 	RevokeResult = revocation.Result
 )
 
-// RevocationReasons returns the reasons that Revoke accepts.
-func RevocationReasons() []string { return revocation.Reasons() }
-
-// CheckReasonCode returns ErrRevocationReason for a code that is not that of one of
-// RevocationReasons. Verifiers read removeFromCRL (8) in a full list as "not revoked".
+// CheckReasonCode returns ErrRevocationReason for a code that is not that of a reason
+// which Revoke accepts. Verifiers read removeFromCRL (8) in a full list as "not revoked".
 func CheckReasonCode(code int) error { return revocation.CheckReasonCode(code) }
 
 // Revoke revokes all certificates and tokens of a name, or one certificate with its family:

@@ -15,9 +15,9 @@ import (
 
 	"github.com/smallstep/certificates/authority"
 
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/ledgertest"
-	"github.com/cleatd/cleat/pki/internal/profile"
 	"github.com/cleatd/cleat/pki/internal/revocation"
 	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
@@ -178,7 +178,7 @@ func TestCRL_IsValidOnMachinesWhoseClocksAreBehind(t *testing.T) {
 		t.Fatal(err)
 	}
 	readReplica(t, a)
-	list, behind := crlOf(t, a), time.Now().Add(-profile.MaxClockDifference)
+	list, behind := crlOf(t, a), time.Now().Add(-certificate.MaxClockDifference)
 	if behind.Before(leaf.NotBefore) || behind.Before(list.ThisUpdate) || behind.Before(list.RevokedCertificateEntries[0].RevocationTime) {
 		t.Errorf("at %v the certificate is valid from %v, the list from %v, revoked at %v",
 			behind, leaf.NotBefore, list.ThisUpdate, list.RevokedCertificateEntries[0].RevocationTime)

@@ -9,9 +9,9 @@ import (
 	"math/big"
 	"testing"
 
-	"github.com/cleatd/cleat/internal/testsupport/testca"
 	"github.com/cleatd/cleat/pki/internal/ledgertest"
 	"github.com/cleatd/cleat/pki/internal/stepdb"
+	"github.com/cleatd/cleat/test/support/testca"
 )
 
 func TestRevocation_OfCertificatesSignedElsewhere(t *testing.T) {

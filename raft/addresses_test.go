@@ -10,7 +10,7 @@ import (
 
 	hraft "github.com/hashicorp/raft"
 
-	"github.com/cleatd/cleat/internal/testsupport/unraced"
+	"github.com/cleatd/cleat/test/support/unraced"
 )
 
 // movingVoters returns a cluster of n voters whose addresses the test will change.
@@ -123,31 +123,12 @@ func TestAddresses_CopyDoesNotReplaceARunningMember(t *testing.T) {
 	c := steadyVoters(t)
 	for _, original := range c.members {
 		for _, m := range c.others(original.config.Member) {
-			if _, err := m.discovery.handleAnnouncement(timeout(t), original.config.Member, "copy"); !errors.Is(err, ErrWrongMember) {
+			if err := m.discovery.handleAnnouncement(timeout(t), original.config.Member, "copy"); !errors.Is(err, ErrWrongMember) {
 				t.Errorf("announced to %s: %v, want %v", m.id, err, ErrWrongMember)
 			}
 			if got := m.Members()[original.config.Member-1].Address; got != original.discovery.address() {
 				t.Errorf("%s has %s for %s", m.id, got, original.id)
 			}
-		}
-	}
-}
-
-func TestAddresses_OfTheLeaderLastWhileItRespondsThere(t *testing.T) {
-	c := steadyVoters(t)
-	c.testNetwork.mu.Lock()
-	c.endpoints["second"] = c.endpoints[address(1)]
-	c.testNetwork.mu.Unlock()
-	c.agree(t)
-	m := c.members[2]
-	for announced, want := range map[string]string{"second": "second", "nobody": address(1)} {
-		m.addresses.mu.Lock()
-		m.addresses.byMember = map[hraft.ServerID]announcedAddress{serverID(1): {address: announced, replaces: address(1)}} // heard long ago
-		m.addresses.mu.Unlock()
-		m.discovery.renewLeaderAddress()
-		m.addresses.prune(m.servers(), time.Hour)
-		if got := m.Members()[0].Address; got != want {
-			t.Errorf("announced %s: the leader is at %s, want %s", announced, got, want)
 		}
 	}
 }

@@ -8,8 +8,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/cleatd/cleat/raft/internal/codec"
 )
 
 // discovery lets members find each other at new addresses. It announces this member's
@@ -21,16 +19,6 @@ type discovery struct {
 	advertised      atomic.Pointer[string]                         // set by Advertise; nil: config.Address
 	searchAddresses atomic.Pointer[func(context.Context) []string] // set by SearchAt
 }
-
-// announceResponse is the response to a member that announces its address.
-type announceResponse uint64
-
-const (
-	addressNoted   announceResponse = iota + 1 // by a member that does not lead
-	addressSet                                 // by the leader, in the configuration
-	notMember                                  // from older versions, which stopped the caller; it is ignored
-	maybeNotMember                             // the configuration here lacks the caller, and may be old
-)
 
 // announceTimeout limits one announcement, in election timeouts.
 const announceTimeout = 4
@@ -45,7 +33,6 @@ func (d *discovery) announceUntilKnown() {
 	tick := time.NewTicker(d.config.ElectionTimeout)
 	defer tick.Stop()
 	for {
-		d.renewLeaderAddress()
 		d.addresses.prune(d.servers(), announcementLifetime*d.config.ElectionTimeout)
 		if !d.addressKnown() {
 			d.announce()
@@ -55,25 +42,6 @@ func (d *discovery) announceUntilKnown() {
 		case <-d.stopping:
 			return
 		}
-	}
-}
-
-// renewLeaderAddress keeps the announced address of the leader from expiring while it
-// responds there. A leader of an older version does not repeat its announcement, even
-// if the configuration cannot take its address.
-func (d *discovery) renewLeaderAddress() {
-	s, known := d.server(d.leader())
-	if !known {
-		return
-	}
-	address := d.addresses.resolve(s.ID, s.Address)
-	if address == lastAddress(s.Address) {
-		return
-	}
-	ctx, cancel := context.WithTimeout(d.callCtx, d.config.ElectionTimeout)
-	defer cancel()
-	if _, err := d.callAt(ctx, memberOf(s.ID), address, callTerm, nil); err == nil {
-		d.addresses.note(s, address)
 	}
 }
 
@@ -110,7 +78,7 @@ func (d *discovery) announceToOthers(ctx context.Context) {
 	var calls sync.WaitGroup
 	for _, s := range d.servers() {
 		if s.ID != d.id {
-			calls.Go(func() { _, _ = d.callNumber(ctx, memberOf(s.ID), callAnnounce, []byte(d.address())) }) // it is repeated
+			calls.Go(func() { _, _ = d.call(ctx, memberOf(s.ID), callAnnounce, []byte(d.address())) }) // it is repeated
 		}
 	}
 	calls.Wait()
@@ -118,18 +86,18 @@ func (d *discovery) announceToOthers(ctx context.Context) {
 
 // handleAnnouncement records a member's address, and changes the configuration if
 // this member leads.
-func (d *discovery) handleAnnouncement(ctx context.Context, from uint64, address string) ([]byte, error) {
+func (d *discovery) handleAnnouncement(ctx context.Context, from uint64, address string) error {
 	if _, known := d.server(from); !known {
-		return codec.EncodeNumber(uint64(maybeNotMember)), nil
+		return nil // the configuration here may be outdated
 	}
 	if !d.learnAddress(ctx, from, address) {
-		return nil, fmt.Errorf("%w: %s is not at %q", ErrWrongMember, serverID(from), address)
+		return fmt.Errorf("%w: %s is not at %q", ErrWrongMember, serverID(from), address)
 	}
 	if l, _ := d.leadership.current(); !l.isReady() {
-		return codec.EncodeNumber(uint64(addressNoted)), nil
+		return nil
 	}
 	_, err := d.membership.changeHere(ctx, setAddress, from, address)
-	return codec.EncodeNumber(uint64(addressSet)), err
+	return err
 }
 
 // learnAddress records the address that a member of the configuration advertises. It

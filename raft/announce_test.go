@@ -8,7 +8,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/cleatd/cleat/internal/testsupport/unraced"
+	"github.com/cleatd/cleat/test/support/unraced"
 )
 
 func TestAnnounce_ChangesTheAddress(t *testing.T) {
@@ -76,9 +76,8 @@ func TestAnnounce_ReportsNoRemoval(t *testing.T) {
 	c.start(leader.config.Member)
 	leader = c.leader()
 	m := c.start(away, func(o *Config) { o.Removed = func() { t.Error("it believes a removal that it has not applied") } })
-	response, err := m.callNumber(timeout(t), leader.config.Member, callAnnounce, []byte(m.discovery.address()))
-	if err != nil || announceResponse(response) != maybeNotMember {
-		t.Errorf("the reply is %d, %v", response, err)
+	if _, err := m.call(timeout(t), leader.config.Member, callAnnounce, []byte(m.discovery.address())); err != nil {
+		t.Errorf("the announcement is refused: %v", err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 2*testElectionTimeout)
 	defer cancel()

@@ -11,7 +11,7 @@ import (
 
 	hraft "github.com/hashicorp/raft"
 
-	"github.com/cleatd/cleat/raft/internal/codec"
+	"github.com/cleatd/cleat/raft/internal/storage"
 )
 
 // Calls between members, beside hraft's own messages. Integers are uvarints,
@@ -28,7 +28,7 @@ import (
 //	digest        lowest index | highest index | digest there
 //	                                         index, or 0 if it is not known | digest
 //	term          –                          member's term
-//	announce      caller's address           announceResponse
+//	announce      caller's address           –
 //	last index    –                          index of the last entry in the log
 //	change        kind | member | address    index of the entry
 //	transfer      member, or 0               –
@@ -67,7 +67,7 @@ const (
 
 // notMemberMark ends the text of an ErrWrongMember if the receiver's configuration lacks the
 // caller, who turns it into ErrNotMember. The mark is part of the format, as the codes are, and
-// independent of the wording of ErrNotMember. A code cannot replace it: an older caller would not
+// independent of the wording of ErrNotMember. A code cannot replace it: a caller of 0.1.0 would not
 // know that code, and would no longer recognize the error as ErrWrongMember.
 const notMemberMark = "not a member of this cluster"
 
@@ -113,7 +113,7 @@ func encodeResponse(body []byte, err error) []byte {
 
 func decodeResponse(response []byte) ([]byte, error) {
 	if len(response) < 2 {
-		return nil, codec.ErrMessage
+		return nil, storage.ErrMessage
 	}
 	if response[0] != messageVersion {
 		return nil, fmt.Errorf("raft: message has format %d, this version reads %d", response[0], messageVersion)
@@ -152,9 +152,9 @@ func (c *core) callNumber(ctx context.Context, member uint64, kind byte, body []
 	if err != nil {
 		return 0, err
 	}
-	number, rest, ok := codec.CutUvarint(response)
+	number, rest, ok := storage.CutUvarint(response)
 	if !ok || len(rest) != 0 {
-		return 0, codec.ErrMessage
+		return 0, storage.ErrMessage
 	}
 	return number, nil
 }
@@ -197,7 +197,7 @@ func (c *core) respondingVoters(ctx context.Context) (responding []hraft.ServerI
 // unknown format.
 func (n *Node) HandleCall(ctx context.Context, from uint64, request []byte) ([]byte, error) {
 	if len(request) < 2 {
-		return nil, codec.ErrMessage
+		return nil, storage.ErrMessage
 	}
 	if request[0] != messageVersion {
 		return nil, fmt.Errorf("raft: message has format %d, this version reads %d", request[0], messageVersion)
@@ -214,15 +214,15 @@ func (n *Node) dispatch(ctx context.Context, from uint64, kind byte, body []byte
 	}
 	switch kind { // these are open to members that this one's configuration does not contain, or not yet
 	case callTerm:
-		return codec.EncodeNumber(n.raft.CurrentTerm()), nil
+		return storage.EncodeNumber(n.raft.CurrentTerm()), nil
 	case callLastIndex:
-		return codec.EncodeNumber(n.raft.LastIndex()), nil
+		return storage.EncodeNumber(n.raft.LastIndex()), nil
 	case callWriteLatency:
-		return codec.EncodeNumber(uint64(max(n.store.Log.MeanWriteLatency(), n.store.Log.WriteAge()))), nil
+		return storage.EncodeNumber(uint64(max(n.store.Log.MeanWriteLatency(), n.store.Log.WriteAge()))), nil
 	case callDigest:
 		return n.digests.handleDigest(ctx, body)
 	case callAnnounce:
-		return n.discovery.handleAnnouncement(ctx, from, string(body))
+		return nil, n.discovery.handleAnnouncement(ctx, from, string(body))
 	case callLocate:
 		return n.discovery.handleLocate(ctx, body), nil
 	case callRequest:
@@ -324,7 +324,7 @@ func (c *core) awaitOtherLeader(ctx context.Context, than uint64) {
 
 func (n *Node) handleRequest(ctx context.Context, from uint64, body []byte) ([]byte, error) {
 	if len(body) == 0 {
-		return nil, codec.ErrMessage
+		return nil, storage.ErrMessage
 	}
 	if body[0] == 1 {
 		if _, err := n.requireLeadership(ctx); err != nil {

@@ -11,7 +11,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/cleatd/cleat/raft/internal/codec"
+	"github.com/cleatd/cleat/raft/internal/storage"
 )
 
 func TestRequest_ReachesAMemberOrTheLeader(t *testing.T) {
@@ -94,19 +94,18 @@ func TestMessages_KeepTheirForm(t *testing.T) {
 		"kinds": {string([]byte{
 			callPropose, callReadIndex, callTerm, callAnnounce, callLastIndex, callChange, callTransfer, callRequest, callWriteLatency,
 		}), "\x01\x02\x03\x04\x05\x06\a\b\t"},
-		"announcements": {string([]byte{byte(addressNoted), byte(addressSet), byte(notMember), byte(maybeNotMember)}), "\x01\x02\x03\x04"},
 		"errors": {string([]byte{
 			encodeError(ErrUnknown), encodeError(ErrNoLeader), encodeError(ErrStopped), encodeError(ErrTooLarge),
 			encodeError(ErrWrongMember), encodeError(ErrLearnerNotReady), encodeError(ErrQuorumLoss), encodeError(io.EOF),
 		}), "\x01\x02\x03\x04\x05\x06\a\xff"},
-		"reply":          {string(encodeResponse(codec.EncodeNumber(300), nil)), "\x01\x00\xac\x02"},
+		"reply":          {string(encodeResponse(storage.EncodeNumber(300), nil)), "\x01\x00\xac\x02"},
 		"failed reply":   {string(encodeResponse(nil, io.EOF)), "\x01\xffEOF"},
 		"not a member":   {notMemberMark, "not a member of this cluster"},
 		"group":          {string(group), "\x01\x02\x01x\x02yz"},
 		"marked group":   {string(acceptIndexes(group)), "\x01\x82\x00\x01x\x02yz"},
-		"outcome":        {string(appendOutcome([]byte{2}, outcome{index: 300, result: []byte("r")}, true, maxProposeResponse)), "\x02\x00\xac\x02\x01r"},
-		"failed outcome": {string(appendOutcome([]byte{1}, outcome{index: 7, err: io.EOF}, true, maxProposeResponse)), "\x01\xff\a\x03EOF"},
-		"large outcome":  {string(appendOutcome([]byte{1}, outcome{index: 7, position: 2, large: true}, true, maxProposeResponse)), "\x01\xfe\a\x02"},
+		"outcome":        {string(appendOutcome([]byte{2}, outcome{index: 300, result: []byte("r")}, maxProposeResponse)), "\x02\x00\xac\x02\x01r"},
+		"failed outcome": {string(appendOutcome([]byte{1}, outcome{index: 7, err: io.EOF}, maxProposeResponse)), "\x01\xff\a\x03EOF"},
+		"large outcome":  {string(appendOutcome([]byte{1}, outcome{index: 7, position: 2, large: true}, maxProposeResponse)), "\x01\xfe\a\x02"},
 	} {
 		if c.is != c.was {
 			t.Errorf("%s: %q, was %q", name, c.is, c.was)

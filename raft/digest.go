@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cleatd/cleat/raft/internal/codec"
+	"github.com/cleatd/cleat/raft/internal/storage"
 )
 
 // How members notice that one of them has applied another history.
@@ -68,10 +68,10 @@ func (d *digestChecks) digestAt(index uint64) indexedDigest {
 }
 
 func appendDigest(to []byte, d indexedDigest) []byte {
-	return codec.AppendUvarints(to, d.index, uint64(d.digest))
+	return storage.AppendUvarints(to, d.index, uint64(d.digest))
 }
 
-func decodeDigest(d *codec.Decoder) indexedDigest {
+func decodeDigest(d *storage.Decoder) indexedDigest {
 	return indexedDigest{d.Uvarint(), uint32(d.Uvarint())}
 }
 
@@ -157,8 +157,9 @@ func (d *digestChecks) askDigests(
 			continue
 		}
 		d.calls.Go(func() {
-			response, err := d.call(ctx, memberOf(s.ID), callDigest, appendDigest(codec.EncodeNumber(atLeast), newest))
-			r := codec.Decoder{Rest: response}
+			request := appendDigest(storage.EncodeNumber(atLeast), newest)
+			response, err := d.call(ctx, memberOf(s.ID), callDigest, request)
+			r := storage.Decoder{Rest: response}
 			if theirs := decodeDigest(&r); err == nil && !r.Bad && theirs.index <= newest.index {
 				results <- theirs
 				return
@@ -170,10 +171,10 @@ func (d *digestChecks) askDigests(
 }
 
 func (d *digestChecks) handleDigest(ctx context.Context, body []byte) ([]byte, error) {
-	r := codec.Decoder{Rest: body}
+	r := storage.Decoder{Rest: body}
 	atLeast, callers := r.Uvarint(), decodeDigest(&r)
 	if r.Bad {
-		return nil, codec.ErrMessage
+		return nil, storage.ErrMessage
 	}
 	if err := d.awaitApplied(ctx, atLeast); err != nil {
 		return nil, err

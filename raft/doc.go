@@ -48,7 +48,4 @@
 //
 // Its neighbours: package state is the Machine, package peer the Network, and
 // package daemon connects them.
-//
-// This is an implementation package. The supported Go API is client, cleattest
-// and the protocols.
 package raft

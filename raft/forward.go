@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cleatd/cleat/raft/internal/codec"
+	"github.com/cleatd/cleat/raft/internal/storage"
 )
 
 const (
@@ -267,9 +267,9 @@ func (n *Node) handleProposals(ctx context.Context, from uint64, body []byte) ([
 	if g != nil {
 		n.submit(g, enqueueTimeout(ctx))
 	}
-	response, indexes := binary.AppendUvarint(nil, uint64(len(ps))), acceptsIndexes(body)
+	response := binary.AppendUvarint(nil, uint64(len(ps)))
 	for _, p := range ps {
-		response = appendOutcome(response, n.awaitOutcome(ctx, p), indexes, n.config.ReplyBytes)
+		response = appendOutcome(response, n.awaitOutcome(ctx, p), n.config.ReplyBytes)
 	}
 	return response, nil
 }
@@ -283,29 +283,29 @@ func (n *Node) awaitOutcome(ctx context.Context, p *proposal) outcome {
 	}
 }
 
-// appendOutcome appends an outcome to the response. With indexes, large results are
-// left out. The response has at most limit bytes.
-func appendOutcome(response []byte, out outcome, indexes bool, limit int) []byte {
-	if out.err == nil && out.large && indexes {
-		return codec.AppendUvarints(append(response, codeIndexOnly), out.index, uint64(out.position))
+// appendOutcome appends an outcome to the response. Large results are left out.
+// The response has at most limit bytes.
+func appendOutcome(response []byte, out outcome, limit int) []byte {
+	if out.err == nil && out.large {
+		return storage.AppendUvarints(append(response, codeIndexOnly), out.index, uint64(out.position))
 	}
 	if size := len(response) + len(out.result); size > limit {
 		out.err = fmt.Errorf("%w: it was carried out, "+
-			"but its result of %d bytes is too large for a reply to this member's version",
+			"but its result of %d bytes is too large for the leader's response",
 			ErrUnknown, len(out.result))
 	}
 	response = append(response, encodeError(out.err))
 	response = binary.AppendUvarint(response, out.index)
 	if out.err != nil {
-		return codec.AppendText(response, out.err.Error())
+		return storage.AppendText(response, out.err.Error())
 	}
-	return codec.AppendText(response, out.result)
+	return storage.AppendText(response, out.result)
 }
 
 func decodeOutcomes(response []byte, want int) ([]outcome, error) {
-	r := codec.Decoder{Rest: response}
+	r := storage.Decoder{Rest: response}
 	if r.Uvarint() != uint64(want) {
-		return nil, codec.ErrMessage
+		return nil, storage.ErrMessage
 	}
 	outs := make([]outcome, want)
 	for i := range outs {
@@ -323,7 +323,7 @@ func decodeOutcomes(response []byte, want int) ([]outcome, error) {
 		}
 	}
 	if r.Bad || len(r.Rest) != 0 {
-		return nil, codec.ErrMessage
+		return nil, storage.ErrMessage
 	}
 	return outs, nil
 }

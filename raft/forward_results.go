@@ -22,31 +22,22 @@ import (
 // The machine may leave out the results of all other commands (Entry.Unawaited).
 // The follower then cannot tell whether the entry's results are large on the
 // leader, and keeps its own whatever their size.
-//
-// Members of older versions send and expect every result. A follower that can do
-// without says so in a way which they do not notice: it encodes the number of
-// commands with one byte more than needed (acceptIndexes).
 
 const (
 	// largeResults: a response leaves out the results of an entry if they are
 	// larger together.
 	largeResults = 1 << 20
-	// maxProposeReply is the default of Config.ReplyBytes.
+	// maxProposeResponse is the default of Config.ReplyBytes.
 	maxProposeResponse = 60 << 20
 )
 
-// acceptIndexes marks a group whose sender needs no large results.
+// acceptIndexes encodes the number of commands in a group with one byte more than needed.
+// A leader of 0.1.0 leaves out large results only for a group with this mark.
 func acceptIndexes(group []byte) []byte {
 	_, n := binary.Uvarint(group[1:])
 	marked := slices.Concat(group[:n+1], []byte{0}, group[n+1:])
 	marked[n] |= 0x80
 	return marked
-}
-
-// acceptsIndexes reports whether a group, which has been decoded, is marked.
-func acceptsIndexes(group []byte) bool {
-	_, n := binary.Uvarint(group[1:])
-	return n > 1 && group[n] == 0
 }
 
 func sizeOf(results [][]byte) (bytes int) {

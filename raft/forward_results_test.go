@@ -78,47 +78,25 @@ func TestForwardResults_OfEqualCommands(t *testing.T) {
 	}
 }
 
-// A member of an older version sends an unmarked group, and gets every result.
-func TestForwardResults_ForAnOlderFollower(t *testing.T) {
-	c := steadyVoters(t)
-	leader := c.leader()
-	from := c.others(leader.config.Member)[0].config.Member
-	group := encodeGroup([]*proposal{{command: []byte(largeCommand)}, {command: []byte("small")}})
-	response, err := leader.handleProposals(timeout(t), from, group)
-	if err != nil {
-		t.Fatal(err)
-	}
-	outs, err := decodeOutcomes(response, 2)
-	if err != nil || len(outs[0].result) < largeResults || string(outs[1].result) != "2:small" {
-		t.Errorf("%d and %d bytes, %v", len(outs[0].result), len(outs[1].result), err)
-	}
-}
-
 // One that is too large for the response does not take the others with it.
-func TestForwardResults_TooLargeForAnOlderFollower(t *testing.T) {
-	response := appendOutcome([]byte{2}, outcome{index: 7, result: make([]byte, maxProposeResponse), large: true}, false, maxProposeResponse)
-	response = appendOutcome(response, outcome{index: 7, result: []byte("small"), large: true}, false, maxProposeResponse)
+func TestForwardResults_TooLargeForTheResponse(t *testing.T) {
+	response := appendOutcome([]byte{2}, outcome{index: 7, result: make([]byte, maxProposeResponse)}, maxProposeResponse)
+	response = appendOutcome(response, outcome{index: 7, result: []byte("small")}, maxProposeResponse)
 	outs, err := decodeOutcomes(response, 2)
 	if err != nil || !errors.Is(outs[0].err, ErrUnknown) || string(outs[1].result) != "small" {
 		t.Errorf("%+v, %v", outs, err)
 	}
 }
 
-// Older leaders read a marked group as an ordinary one.
-func TestForwardResults_MarkIsReadByOlderLeaders(t *testing.T) {
+func TestForwardResults_MarkedGroupIsDecoded(t *testing.T) {
 	for _, count := range []int{1, 2, 127, 128, 300, 1 << 14} {
 		var batch []*proposal
 		for i := range count {
 			batch = append(batch, &proposal{command: fmt.Appendf(nil, "%d", i)})
 		}
-		group := encodeGroup(batch)
-		marked := acceptIndexes(group)
-		commands, err := appendGroup(nil, marked)
+		commands, err := appendGroup(nil, acceptIndexes(encodeGroup(batch)))
 		if err != nil || len(commands) != count || string(commands[count-1]) != fmt.Sprint(count-1) {
 			t.Errorf("%d commands: read %d, %v", count, len(commands), err)
-		}
-		if acceptsIndexes(group) || !acceptsIndexes(marked) {
-			t.Errorf("%d commands: the mark is not recognized", count)
 		}
 	}
 }

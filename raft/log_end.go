@@ -4,7 +4,6 @@ package raft
 
 import (
 	"cmp"
-	"context"
 
 	hraft "github.com/hashicorp/raft"
 
@@ -45,12 +44,6 @@ func (n *Node) TermAt(index uint64) uint64 {
 		return 0
 	}
 	return entry.Term
-}
-
-// LastIndexOf asks another member for the last index of its log. It needs no
-// leader, and members of all versions respond.
-func (n *Node) LastIndexOf(ctx context.Context, member uint64) (uint64, error) {
-	return n.callNumber(ctx, member, callLastIndex, nil)
 }
 
 // ReadLogEnd returns the end of a stopped member's log. It uses Dir, Member,

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/cleatd/cleat/internal/testsupport/unraced"
+	"github.com/cleatd/cleat/test/support/unraced"
 )
 
 // interruptEachRecovery crashes a recovery of member 3 at each write, and calls check

@@ -8,7 +8,7 @@ import (
 
 	wal "github.com/hashicorp/raft-wal"
 
-	"github.com/cleatd/cleat/internal/diskspace"
+	"github.com/cleatd/cleat/internal/filesystem"
 	"github.com/cleatd/cleat/raft/internal/storage"
 )
 
@@ -81,9 +81,9 @@ const minStepBytes = 1 << 20
 // fitDisk makes segments and snapshot intervals a twentieth of a small disk. The log
 // grows and shrinks in these steps, and several must fit into the disk's reserve.
 func (c *Config) fitDisk() {
-	_, total, err := diskspace.Measure(c.Dir)
+	_, total, err := filesystem.Space(c.Dir)
 	if err != nil {
-		_, total, err = diskspace.Measure(filepath.Dir(c.Dir))
+		_, total, err = filesystem.Space(filepath.Dir(c.Dir))
 	}
 	if err != nil || total == 0 {
 		return // Open reports a directory that cannot be used

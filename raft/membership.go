@@ -8,7 +8,7 @@ import (
 
 	hraft "github.com/hashicorp/raft"
 
-	"github.com/cleatd/cleat/raft/internal/codec"
+	"github.com/cleatd/cleat/raft/internal/storage"
 )
 
 // promoteLag is how many entries a learner may lack when its promotion begins.
@@ -79,7 +79,7 @@ func (m *membership) change(ctx context.Context, op changeKind, member uint64, a
 		if l != nil {
 			index, err = m.changeHere(ctx, op, member, address)
 		} else {
-			index, err = m.callLeader(ctx, callChange, codec.AppendText(codec.AppendUvarints(nil, uint64(op), member), address))
+			index, err = m.callLeader(ctx, callChange, storage.AppendText(storage.AppendUvarints(nil, uint64(op), member), address))
 		}
 		switch {
 		case err == nil && op == remove && member == m.config.Member:
@@ -94,13 +94,13 @@ func (m *membership) change(ctx context.Context, op changeKind, member uint64, a
 }
 
 func (m *membership) handleChange(ctx context.Context, body []byte) ([]byte, error) {
-	r := codec.Decoder{Rest: body}
+	r := storage.Decoder{Rest: body}
 	op, member, address := changeKind(r.Uvarint()), r.Uvarint(), r.Text()
 	if r.Bad || len(r.Rest) != 0 {
-		return nil, codec.ErrMessage
+		return nil, storage.ErrMessage
 	}
 	index, err := m.changeHere(ctx, op, member, address)
-	return codec.EncodeNumber(index), err
+	return storage.EncodeNumber(index), err
 }
 
 // changeHere makes a change as the leader and returns the index of its entry.

@@ -18,7 +18,6 @@ type metrics struct {
 	proposalsFailed prometheus.Counter
 	readsFailed     prometheus.Counter
 	snapshots       prometheus.Counter
-	labels          prometheus.Counter // snapshots, under their deprecated name
 	hung            prometheus.Counter
 	evacuated       prometheus.Counter
 	delivered       prometheus.Counter // checkpoints to other members
@@ -40,7 +39,6 @@ func newMetrics(gauges []prometheus.Collector) *metrics {
 		readsFailed: counter("etcd_server_read_indexes_failed_total",
 			"Linearizable reads that found no leader, or none in time."),
 		snapshots: counter("cleat_raft_snapshots_total", "Snapshots taken, each of which truncates the raft log."),
-		labels:    counter("cleat_raft_labels_total", "Deprecated: use cleat_raft_snapshots_total."),
 
 		hung: counter("cleat_raft_log_hung_total",
 			"Raft log writes that took longer than the election timeout, so that another member could lead."),
@@ -54,7 +52,7 @@ func newMetrics(gauges []prometheus.Collector) *metrics {
 		batches: histogram("cleat_raft_batch_commands", "Commands in one forwarding call to the leader.", 1, 12),
 	}
 	m.all = append([]prometheus.Collector{
-		m.fsync, m.written, m.leaderChanges, m.proposalsFailed, m.readsFailed, m.snapshots, m.labels,
+		m.fsync, m.written, m.leaderChanges, m.proposalsFailed, m.readsFailed, m.snapshots,
 		m.delivered, m.installed, m.hung, m.evacuated, m.groups, m.batches,
 	}, gauges...)
 	return m

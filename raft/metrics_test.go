@@ -36,7 +36,6 @@ func TestMetrics_AreRegisteredUntilShutdown(t *testing.T) {
 	s := m.Status()
 	for name, want := range map[string]float64{
 		"cleat_raft_snapshots_total":            1,
-		"cleat_raft_labels_total":               1,
 		"etcd_server_has_leader":                1,
 		"etcd_server_is_leader":                 1,
 		"etcd_server_leader_changes_seen_total": 1,

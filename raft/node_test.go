@@ -13,8 +13,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/raft/logstore"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // member is a Node with a test machine in its own directory.

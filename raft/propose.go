@@ -11,7 +11,6 @@ import (
 
 	hraft "github.com/hashicorp/raft"
 
-	"github.com/cleatd/cleat/raft/internal/codec"
 	"github.com/cleatd/cleat/raft/internal/storage"
 )
 
@@ -196,12 +195,12 @@ func appendGroup(commands [][]byte, data []byte) ([][]byte, error) {
 	if data[0] > groupVersion {
 		return nil, storage.FormatError("group of commands", data[0], groupVersion)
 	}
-	count, rest, ok := codec.CutUvarint(data[1:])
+	count, rest, ok := storage.CutUvarint(data[1:])
 	if !ok || count > uint64(len(rest)) {
 		return nil, fmt.Errorf("%w: count", errGroup)
 	}
 	for i := range count {
-		size, tail, ok := codec.CutUvarint(rest)
+		size, tail, ok := storage.CutUvarint(rest)
 		if !ok || size > uint64(len(tail)) {
 			return nil, fmt.Errorf("%w: command %d of %d", errGroup, i+1, count)
 		}

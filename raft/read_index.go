@@ -13,7 +13,7 @@ import (
 
 	hraft "github.com/hashicorp/raft"
 
-	"github.com/cleatd/cleat/raft/internal/codec"
+	"github.com/cleatd/cleat/raft/internal/storage"
 )
 
 // AwaitReadIndex returns when this member has applied every command whose
@@ -212,7 +212,7 @@ func (r *reader) countVoters(term, caller uint64) (voters, inTerm int, others []
 // call, so this one knows everything that was acknowledged until then, and need
 // not ask anybody else.
 func (r *reader) readIndexFor(l *leadership, from uint64, body []byte) (index uint64, ok bool) {
-	term, rest, ok := codec.CutUvarint(body)
+	term, rest, ok := storage.CutUvarint(body)
 	if !ok || len(rest) != 0 || term != l.term {
 		return 0, false
 	}
@@ -239,7 +239,7 @@ func (r *reader) handleReadIndex(ctx context.Context, from uint64, kind byte, bo
 	}
 	r.sendCommitTo(from)
 	if kind == callReadIndex {
-		return codec.EncodeNumber(index), nil
+		return storage.EncodeNumber(index), nil
 	}
 	if err := r.awaitApplied(ctx, index); err != nil {
 		return nil, err
@@ -273,20 +273,20 @@ func (r *reader) remoteReadIndex() (readPoint, error) {
 	defer cancel()
 	// All readers that share this call have arrived, so the term is read after
 	// their calls.
-	response, err := r.call(ctx, leader, kind, codec.EncodeNumber(r.raft.CurrentTerm()))
+	response, err := r.call(ctx, leader, kind, storage.EncodeNumber(r.raft.CurrentTerm()))
 	if errors.Is(err, ErrUnknown) { // the call has changed nothing, so the readers may repeat it
 		return readPoint{}, fmt.Errorf("%w: %v", ErrNoLeader, err)
 	}
 	if err != nil {
 		return readPoint{}, fmt.Errorf("%w: %w", ErrNoLeader, err)
 	}
-	d := codec.Decoder{Rest: response}
+	d := storage.Decoder{Rest: response}
 	at := readPoint{index: d.Uvarint()}
 	if kind == callReadPoint {
 		at.leaders = indexedDigest{at.index, uint32(d.Uvarint())}
 	}
 	if d.Bad || len(d.Rest) != 0 {
-		return readPoint{}, fmt.Errorf("%w: %w", ErrNoLeader, codec.ErrMessage)
+		return readPoint{}, fmt.Errorf("%w: %w", ErrNoLeader, storage.ErrMessage)
 	}
 	return at, nil
 }

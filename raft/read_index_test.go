@@ -12,7 +12,7 @@ import (
 
 	hraft "github.com/hashicorp/raft"
 
-	"github.com/cleatd/cleat/raft/internal/codec"
+	"github.com/cleatd/cleat/raft/internal/storage"
 )
 
 func withOtherVoters(c *Config) { c.faults.soleVoter = func() bool { return false } }
@@ -170,13 +170,13 @@ func TestReadIndex_TrustsAVoterInTheSameTerm(t *testing.T) {
 		body []byte
 		want bool
 	}{
-		"a voter in the term":     {voter, codec.EncodeNumber(l.term), true},
-		"a voter of an older one": {voter, codec.EncodeNumber(l.term - 1), false},
-		"a voter of a newer one":  {voter, codec.EncodeNumber(l.term + 1), false},
+		"a voter in the term":     {voter, storage.EncodeNumber(l.term), true},
+		"a voter of an older one": {voter, storage.EncodeNumber(l.term - 1), false},
+		"a voter of a newer one":  {voter, storage.EncodeNumber(l.term + 1), false},
 		"one who does not say":    {voter, nil, false},
-		"a learner":               {4, codec.EncodeNumber(l.term), false},
-		"an unknown member":       {9, codec.EncodeNumber(l.term), false},
-		"the leader itself":       {leader.config.Member, codec.EncodeNumber(l.term), false},
+		"a learner":               {4, storage.EncodeNumber(l.term), false},
+		"an unknown member":       {9, storage.EncodeNumber(l.term), false},
+		"the leader itself":       {leader.config.Member, storage.EncodeNumber(l.term), false},
 	} {
 		index, ok := leader.reads.readIndexFor(l, ask.from, ask.body)
 		if ok != ask.want || ok && index < leader.Status().Applied {
@@ -186,7 +186,7 @@ func TestReadIndex_TrustsAVoterInTheSameTerm(t *testing.T) {
 	c.promote(4)
 	c.join(5)
 	c.promote(5)
-	if _, ok := leader.reads.readIndexFor(l, voter, codec.EncodeNumber(l.term)); ok {
+	if _, ok := leader.reads.readIndexFor(l, voter, storage.EncodeNumber(l.term)); ok {
 		t.Error("two of five voters are taken for a majority")
 	}
 }

@@ -2,11 +2,11 @@
 
 package raft
 
-import "github.com/cleatd/cleat/internal/ondisk"
+import "github.com/cleatd/cleat/internal/filesystem"
 
 // LiveFiles returns the files of the log, the vote and the snapshot, for the daemon's scrub.
 // It does not keep them from being deleted.
-func (n *Node) LiveFiles() []ondisk.File { return n.store.LiveFiles() }
+func (n *Node) LiveFiles() []filesystem.DiskFile { return n.store.LiveFiles() }
 
 // FailedReads counts the unreadable entries that have not stopped this member, because only a
 // background reader asked for them.

@@ -4,12 +4,11 @@ package raft
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"sync"
 	"time"
 
-	"github.com/cleatd/cleat/raft/internal/codec"
+	"github.com/cleatd/cleat/raft/internal/storage"
 )
 
 // An announcement reaches only members that are still at their addresses. So a member
@@ -36,8 +35,7 @@ const (
 )
 
 // locateAll is the body of a callLocate that also asks for the addresses from SearchAt.
-// Only a leader's search sends it, because they may take long to resolve. Older versions
-// ignore it.
+// Only a leader's search sends it, because they may take long to resolve.
 const locateAll = "\x01"
 
 // SearchAt sets a function that returns further addresses at which to look for the other
@@ -108,14 +106,11 @@ func (d *discovery) knownAddresses() []string {
 // knows of the others.
 func (d *discovery) searchAddress(ctx context.Context, address string, body []byte) []string {
 	found, err := d.locate(ctx, 0, address, body)
-	switch {
-	case errors.Is(err, ErrUnreachable), found.member == d.config.Member:
+	if err != nil || found.member == d.config.Member {
 		return nil
-	case err == nil:
-		d.learnAddress(ctx, found.member, found.address)
 	}
-	// An older version does not say who it is, but announces itself in turn.
-	_, _ = d.callAt(ctx, 0, address, callAnnounce, []byte(d.address()))
+	d.learnAddress(ctx, found.member, found.address)
+	_, _ = d.callAt(ctx, 0, address, callAnnounce, []byte(d.address())) // the next search repeats it
 	return found.others
 }
 
@@ -144,21 +139,21 @@ func (d *discovery) handleLocate(ctx context.Context, body []byte) []byte {
 }
 
 func encodeLocation(l location) []byte {
-	b := codec.AppendText(codec.AppendUvarints(nil, l.member), l.address)
+	b := storage.AppendText(storage.AppendUvarints(nil, l.member), l.address)
 	for _, address := range l.others {
-		b = codec.AppendText(b, address)
+		b = storage.AppendText(b, address)
 	}
 	return b
 }
 
 func decodeLocation(b []byte) (location, error) {
-	r := codec.Decoder{Rest: b}
+	r := storage.Decoder{Rest: b}
 	l := location{member: r.Uvarint(), address: r.Text()}
 	for len(r.Rest) > 0 && !r.Bad {
 		l.others = append(l.others, r.Text())
 	}
 	if r.Bad {
-		return location{}, codec.ErrMessage
+		return location{}, storage.ErrMessage
 	}
 	return l, nil
 }

@@ -127,7 +127,6 @@ func (s *snapshotter) takeSnapshot() {
 	switch {
 	case err == nil:
 		s.metrics.snapshots.Inc()
-		s.metrics.labels.Inc()
 	case errors.Is(err, hraft.ErrRaftShutdown), s.failed() != nil:
 	default:
 		s.config.Logger.Warn("raft: no snapshot taken", "err", err)

@@ -9,7 +9,7 @@ import (
 
 	hraft "github.com/hashicorp/raft"
 
-	"github.com/cleatd/cleat/raft/internal/codec"
+	"github.com/cleatd/cleat/raft/internal/storage"
 )
 
 // TransferLeadership makes a voter the leader; 0 chooses one that can
@@ -32,7 +32,7 @@ func (n *Node) TransferLeadership(ctx context.Context, to uint64) error {
 	case n.config.Member:
 		err = n.membership.transferHere(ctx, to)
 	default:
-		_, err = n.callLeader(ctx, callTransfer, codec.EncodeNumber(to))
+		_, err = n.callLeader(ctx, callTransfer, storage.EncodeNumber(to))
 	}
 	if err != nil {
 		return err
@@ -41,11 +41,11 @@ func (n *Node) TransferLeadership(ctx context.Context, to uint64) error {
 }
 
 func (m *membership) handleTransfer(ctx context.Context, body []byte) ([]byte, error) {
-	to, rest, ok := codec.CutUvarint(body)
+	to, rest, ok := storage.CutUvarint(body)
 	if !ok || len(rest) != 0 {
-		return nil, codec.ErrMessage
+		return nil, storage.ErrMessage
 	}
-	return codec.EncodeNumber(0), m.transferHere(ctx, to)
+	return storage.EncodeNumber(0), m.transferHere(ctx, to)
 }
 
 func (m *membership) transferHere(ctx context.Context, to uint64) error {

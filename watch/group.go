@@ -23,8 +23,8 @@ type Group struct {
 	cursors        map[*Cursor]struct{}
 	queue          []*Cursor // cursors with something to do; nil stands for a progress notification
 	wantedProgress int64     // minimum revision of the requested progress notification; zero if none is requested
-	askedProgress  int64     // wantedProgress before a future start has raised it
-	nextWanted     int64     // the same for a request that came later
+	askedProgress  int64     // wantedProgress as requested, before a cursor that starts in the future raised it
+	nextWanted     int64     // minimum revision of a later request, which waits for this one; zero if there is none
 	progressDue    bool      // the notification is queued, and waits only for events up to wantedProgress
 	delivered      int64     // the highest revision of an event that Take has returned, or of a cursor's Progress
 	ended          error

@@ -34,7 +34,7 @@ type Hub struct {
 
 	next            int64     // attached cursors have all events before this revision
 	index           index     // the attached cursors
-	withPending     list.List // of the cursors with pending events; the first has waited longest to be served
+	withPending     list.List // the cursors with pending events; the first has waited longest to be served
 	pendingBytes    int       // memory of all pending events
 	maxPendingBytes int       // see LimitPendingBytes; 0: not called
 	groups          map[*Group]struct{}

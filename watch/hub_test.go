@@ -18,8 +18,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/kv"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // fixture is a real store with a hub.

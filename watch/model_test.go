@@ -12,8 +12,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/cleatd/cleat/internal/testsupport/unraced"
 	"github.com/cleatd/cleat/kv"
+	"github.com/cleatd/cleat/test/support/unraced"
 )
 
 // modelEvent is an event in the model.

@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cleatd/cleat/internal/testsupport/unraced"
 	"github.com/cleatd/cleat/kv"
+	"github.com/cleatd/cleat/test/support/unraced"
 )
 
 // If all cursors together exceed the limit, those that are not served lose

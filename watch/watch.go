@@ -29,9 +29,6 @@
 //
 // A client with many cursors puts them into a [Group] and serves them from one
 // goroutine.
-//
-// This is an implementation package. The supported Go API is client, cleattest
-// and the protocols.
 package watch
 
 import (
@@ -119,8 +116,8 @@ const (
 	MaxBatchBytes = 512 << 10
 )
 
-// maxRevisionEvents limits the events of one revision in a [Delivery] of a group that leaves
-// large revisions in the store.
+// maxRevisionEvents limits the events of one revision in a [Delivery] of a [Hub.StreamingGroup],
+// which leaves larger revisions in the store.
 const maxRevisionEvents = 4096
 
 type limits struct {
@@ -138,7 +135,7 @@ func defaultLimits() limits {
 		bytes:          MaxPendingBytes,
 		total:          MaxTotalPendingBytes,
 		batch:          MaxBatchBytes,
-		scanRevisions:  10_000,
+		scanRevisions:  1_000_000, // the source limits the work of a read
 		attachDistance: 100,
 	}
 }

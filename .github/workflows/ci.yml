@@ -16,7 +16,7 @@ concurrency:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 150
     # .ci/run needs root on Debian, and installs Go and the test tools itself. The tests
     # create namespaces, mounts and cgroups, and the simulator keeps its disks in /dev/shm.
     container:
@@ -32,4 +32,4 @@ jobs:
         with:
           fetch-depth: 0 # the upgrade test builds an earlier commit
           persist-credentials: false
-      - run: .ci/run
+      - run: .ci/run all

@@ -15,8 +15,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/cleatd/cleat/backup/file"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/internal/backup/file"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // A restore can be interrupted even while it reads a large file.

@@ -12,7 +12,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/cleatd/cleat/internal/testsupport/unraced"
+	"github.com/cleatd/cleat/test/support/unraced"
 )
 
 // fed counts the watchdog notifications.

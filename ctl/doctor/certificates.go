@@ -13,9 +13,10 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
-	"github.com/cleatd/cleat/internal/pemtext"
+	"github.com/cleatd/cleat/internal/certificate"
 )
 
 // certificates checks the files in the directory pki. The members themselves
@@ -39,12 +40,17 @@ func (e *examination) certificates() {
 	for _, f := range files {
 		path := filepath.Join(dir, f.Name())
 		if info, err := f.Info(); err == nil && e.volume.exposes(info) {
-			e.add(Fault, "certificates", "chmod 0600 "+path+"; if someone may have read it, start a new cluster from a snapshot", "other users can read %s (mode %04o)", path, info.Mode().Perm())
+			e.add(Fault, "certificates",
+				"chmod 0600 "+path+"; if someone may have read it, start a new cluster from a snapshot",
+				"other users can read %s (mode %04o)", path, info.Mode().Perm())
 		}
 	}
 	// A running member knows whether it has the key from systemd.
-	if _, err := os.Stat(filepath.Join(dir, "cluster.key")); err != nil && e.Status.GetClusterKey() == nil && !e.hasKeyCredential() {
-		e.add(Fault, "certificates", "restore it from another member or an export (cleatctl ca unlock FILE), unless it is a systemd credential", "%s: %v", dir, err)
+	_, err = os.Stat(filepath.Join(dir, "cluster.key"))
+	if err != nil && e.Status.GetClusterKey() == nil && !e.hasKeyCredential() {
+		e.add(Fault, "certificates",
+			"restore it from another member or an export (cleatctl ca unlock FILE), unless it is a systemd credential",
+			"%s: %v", dir, err)
 	}
 	leaf, err := verifyMember(dir, time.Now())
 	if errors.Is(err, fs.ErrPermission) {
@@ -53,12 +59,16 @@ func (e *examination) certificates() {
 	}
 	var invalid x509.CertificateInvalidError
 	if errors.As(err, &invalid) && invalid.Reason == x509.Expired {
-		e.add(Fault, "certificates", "check the clock; a running member replaces its own certificate, and cleatctl ca rotate --root replaces the CA", "%s: %v", dir, err)
+		e.add(Fault, "certificates", "check the clock; a running member replaces its own certificate, "+
+			"and cleatctl ca rotate --root replaces the CA", "%s: %v", dir, err)
 	} else if err != nil {
-		e.add(Fault, "certificates", "restart the member, which issues itself a new certificate if cluster.key and ca.json are intact; otherwise let it join again", "%s: %v", dir, err)
+		e.add(Fault, "certificates", "restart the member, which issues itself a new certificate "+
+			"if cluster.key and ca.json are intact; otherwise let it join again", "%s: %v", dir, err)
 	}
 	if len(e.Findings) == before {
-		e.add(OK, "certificates", "", "the member's key and certificate are valid until %s and not readable by other users", leaf.NotAfter.Format(time.RFC3339))
+		e.add(OK, "certificates", "",
+			"the member's key and certificate are valid until %s and not readable by other users",
+			leaf.NotAfter.Format(time.RFC3339))
 	}
 }
 
@@ -67,7 +77,10 @@ func verifyMember(dir string, now time.Time) (*x509.Certificate, error) {
 	if err != nil {
 		return nil, err
 	}
-	text = pemtext.Normalize(text)
+	text, err = certificate.Check(text)
+	if err != nil {
+		return nil, fmt.Errorf("member.pem: %w", err)
+	}
 	pair, err := tls.X509KeyPair(text, text)
 	if err != nil {
 		return nil, fmt.Errorf("member.pem: %w", err)
@@ -80,7 +93,10 @@ func verifyMember(dir string, now time.Time) (*x509.Certificate, error) {
 	if err != nil {
 		return nil, fmt.Errorf("ca.json: %w", err)
 	}
-	_, err = pair.Leaf.Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates, CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})
+	_, err = pair.Leaf.Verify(x509.VerifyOptions{
+		Roots: roots, Intermediates: intermediates, CurrentTime: now,
+		KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
+	})
 	return pair.Leaf, err
 }
 
@@ -121,11 +137,14 @@ func parseCA(raw []byte) (roots, intermediates *x509.CertPool, err error) {
 
 func (e *examination) exportedKey() {
 	key := e.Status.GetClusterKey()
+	isReported := slices.ContainsFunc(e.Findings, func(f Finding) bool { return f.Check == "cluster key" })
 	switch {
-	case key == nil: // the member is down, or older than this program
+	case key == nil: // the member is down
 	case key.GetExported():
 		e.add(OK, "cluster key", "", "cluster key %s was exported", key.GetId())
-	case !makesBackups(e.Status): // otherwise Advise reports it
-		e.unexportedKey(key)
+	case !isReported: // cleatd reports it only in a cluster that makes backups
+		e.add(Warning, "cluster key", "cleatctl ca key export FILE; keep FILE and its passphrase apart from the backups",
+			"cluster key %s was never exported: if all members are lost, a backup is restored with a new CA, "+
+				"and every client needs a new certificate", key.GetId())
 	}
 }

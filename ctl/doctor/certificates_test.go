@@ -45,7 +45,7 @@ func TestCertificates_AreVerifiedWithTheCA(t *testing.T) {
 	p.expect(t, "another CA's", "signed by unknown authority")
 	writeFile(t, filepath.Join(p.dataDir, "pki/member.pem"), "nothing", 0o600)
 	p.certificates()
-	p.expect(t, "rubbish", "member.pem: tls: failed to find any PEM data")
+	p.expect(t, "rubbish", "member.pem: it has no line -----BEGIN")
 	if err := os.Remove(key); err != nil {
 		t.Fatal(err)
 	}

@@ -1,14 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package doctor finds the faults of a cluster and of a member's machine, and
-// says what to do about them.
+// Package doctor reports the problems of a cluster and of a member's machine.
 //
-// [Advise] judges what the members report of themselves; it needs nothing but
-// their status. [Examine] also looks at the machine, and works as far as
-// possible while its member is down. Neither changes anything.
-//
-// This is an implementation package. The supported Go API is client, cleattest
-// and the protocols.
+// cleatd judges the state of the members, with the table in package internal/health. [Advise] relays
+// its findings, and adds what shows only between members: that one of them or the leader is missing,
+// and that they differ. [Examine] also looks at the machine, and works as far as possible while its
+// member is down. Neither changes anything.
 package doctor
 
 import (
@@ -33,6 +30,7 @@ type Finding struct {
 	Grade Grade  `json:"grade"`
 	What  string `json:"what"`
 	Mend  string `json:"mend,omitempty"` // what to do about it
+	Code  string `json:"code,omitempty"` // of a problem in cleatd's table
 }
 
 // String is the finding with its remedy.

@@ -19,8 +19,8 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"github.com/cleatd/cleat/internal/cgroup"
-	"github.com/cleatd/cleat/internal/diskspace"
 	"github.com/cleatd/cleat/internal/duration"
+	"github.com/cleatd/cleat/internal/filesystem"
 )
 
 const (
@@ -118,7 +118,7 @@ func (e *examination) disk() {
 		e.add(Skipped, "disk", "", "the data directory is unknown")
 		return
 	}
-	free, _, err := diskspace.Measure(e.dataDir)
+	free, _, err := filesystem.Space(e.dataDir)
 	if err != nil {
 		e.noPermission("disk", err)
 		return

@@ -21,7 +21,6 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"golang.org/x/sys/unix"
 
-	"github.com/cleatd/cleat/ctl/cluster"
 	"github.com/cleatd/cleat/internal/duration"
 )
 
@@ -98,7 +97,7 @@ func (e *examination) listeners() (all []listener) {
 		for kind, urls := range map[string][]string{"client": m.GetClientURLs(), "peer": m.GetPeerURLs()} {
 			for _, text := range urls {
 				if parsed, err := url.Parse(text); err == nil {
-					all = append(all, listener{false, cluster.Name(e.Status, m.GetID()), kind, parsed.Host})
+					all = append(all, listener{false, e.Status.MemberName(m.GetID()), kind, parsed.Host})
 				}
 			}
 		}

@@ -11,7 +11,6 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/ctl/cluster"
 )
 
 // Outage says why a member serves no writes and linearizable reads, with the next step.
@@ -26,30 +25,34 @@ func outage(s *admin.StatusResponse) (_ Finding, lastResort string) {
 	if why := s.GetSuperseded(); why != "" {
 		return Finding{Check: "cluster", Grade: Fault, What: why}, ""
 	}
-	salvaging := slices.ContainsFunc(s.GetNotices(), func(n *admin.Notice) bool { return n.GetCheck() == "salvage" }) // the notice has the advice
+	// The notice of a salvage explains why there is no leader.
+	salvaging := slices.ContainsFunc(s.GetNotices(), func(n *admin.Notice) bool { return n.GetCheck() == "salvage" })
 	if s.GetRaft() == nil || s.GetRaft().GetLeader() != 0 || salvaging {
 		return Finding{}, ""
 	}
-	self := cluster.Name(s, s.GetMemberId())
+	self := s.MemberName(s.GetMemberId())
 	f := Finding{Check: "leader", Grade: Fault, What: "the cluster has no leader, so writes and linearizable reads wait"}
 	voters, missing := len(votersOf(s)), missingVoters(s)
 	reached, quorum := voters-len(missing), voters/2+1
 	if len(missing) > 0 {
 		f.What = fmt.Sprintf("the cluster has no leader: %s reaches %d of %d voters and needs %d; %s %s missing",
-			self, reached, voters, quorum, english.WordSeries(missing, "and"), english.PluralWord(len(missing), "is", "are"))
+			self, reached, voters, quorum,
+			english.WordSeries(missing, "and"), english.PluralWord(len(missing), "is", "are"))
 	}
 	switch leader, recovered := leaderOfOthers(s), Recovered(s); {
 	case recovered != nil:
-		f.Mend = fmt.Sprintf("%s was recovered as cluster %x, so do not recover this member too: run cleatctl invite at %s, and its command here with --discard",
-			cluster.Name(s, recovered.GetMemberId()), recovered.GetClusterId(), recovered.GetAddress())
+		f.Mend = fmt.Sprintf("%s was recovered as cluster %x, so do not recover this member too: "+
+			"run cleatctl invite at %s, and its command here with --discard",
+			s.MemberName(recovered.GetMemberId()), recovered.GetClusterId(), recovered.GetAddress())
 	case leader != 0:
-		f.What = fmt.Sprintf("%s has no leader, but other members follow %s", self, cluster.Name(s, leader))
+		f.What = fmt.Sprintf("%s has no leader, but other members follow %s", self, s.MemberName(leader))
 		f.Mend = "check that these two can connect to each other's peer listeners"
 	case s.GetRaft().GetIncomplete() && len(missing) == 0: // it does not know the members yet
 		f.What = self + " has joined, and no leader has sent it the cluster's data yet"
 		f.Mend = "run cleatctl status on another member, and fix what it reports"
 	case len(missing) == 0 || reached >= quorum:
-		f.Mend = "wait for the election; if no leader is elected, check that the members can connect to each other's peer listeners"
+		f.Mend = "wait for the election; " +
+			"if no leader is elected, check that the members can connect to each other's peer listeners"
 	case secondCluster(s) == nil && slices.ContainsFunc(votersOf(s), hasUnknownCA):
 		f.Mend = "a certificate there is from a CA that this member does not know, so do not recover this member: " +
 			"if cleatctl status there shows this cluster, it has removed this member and rotated its root CA; " +
@@ -57,7 +60,8 @@ func outage(s *admin.StatusResponse) (_ Finding, lastResort string) {
 	default:
 		f.Mend = "start cleatd there, or restore the connection"
 		if second := secondCluster(s); second != nil { // it may be new, and this member may be the last copy
-			f.Mend = fmt.Sprintf("start them with their data, and do not discard this member's: the second cluster at %s may be empty or outdated", second.GetAddress())
+			f.Mend = fmt.Sprintf("start them with their data, and do not discard this member's: "+
+				"the second cluster at %s may be empty or outdated", second.GetAddress())
 		}
 		lastResort = "if they are lost for good, " + lastResortOf(s)
 	}
@@ -73,7 +77,7 @@ func hasUnknownCA(m *admin.MemberStatus) bool {
 // Recovered returns a member of this cluster that now runs a cluster of its own, or nil.
 func Recovered(s *admin.StatusResponse) *admin.OtherCluster {
 	for _, o := range sightings(s) {
-		if o.GetRelation() == "former" && cluster.Member(s, o.GetMemberId()) != nil {
+		if o.GetRelation() == "former" && s.Member(o.GetMemberId()) != nil {
 			return o
 		}
 	}
@@ -97,13 +101,19 @@ func sightings(s *admin.StatusResponse) (all []*admin.OtherCluster) {
 	return all
 }
 
+func votersOf(s *admin.StatusResponse) []*admin.MemberStatus {
+	return slices.DeleteFunc(slices.Clone(s.GetMembers()), func(m *admin.MemberStatus) bool {
+		return m.GetLearner() || m.GetAnnounced()
+	})
+}
+
 // missingVoters returns the names of the voters that do not respond.
 func missingVoters(s *admin.StatusResponse) (missing []string) {
 	for _, m := range votersOf(s) {
 		if m.GetStatus() != nil {
 			continue
 		}
-		name := cluster.Name(s, m.GetId())
+		name := s.MemberName(m.GetId())
 		if m.GetAddress() != "" {
 			name += " at " + m.GetAddress()
 		}
@@ -136,8 +146,10 @@ func lastResortOf(s *admin.StatusResponse) string {
 	case newest.IsCorrupt():
 		return fmt.Sprintf("stop cleatd on %s, which is corrupt but has the newest log, "+
 			"save its data with cleatd salvage, and restore that file; "+
-			"a salvage may lose keys, and the entries that only this log has may be unacknowledged", cluster.Name(s, newest.GetId()))
+			"a salvage may lose keys, and the entries that only this log has may be unacknowledged",
+			s.MemberName(newest.GetId()))
 	}
-	return fmt.Sprintf("use cleatctl recover on %s, unless another member was recovered already: a second recovery splits the cluster",
-		cluster.Name(s, newest.GetId()))
+	return fmt.Sprintf("use cleatctl recover on %s, "+
+		"unless another member was recovered already: a second recovery splits the cluster",
+		s.MemberName(newest.GetId()))
 }

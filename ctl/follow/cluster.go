@@ -14,8 +14,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/ctl/internal/clusterpin"
 	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/internal/onecluster"
 )
 
 // An address can pass to another cluster while a follower runs, at either end. So every
@@ -23,15 +23,15 @@ import (
 // follower believes that it has taken over.
 
 // changedSource is the refusal of a response that comes from another cluster than the source.
-type changedSource clusterpin.ChangedError
+type changedSource onecluster.ChangedError
 
-func (c changedSource) Error() string { return "at the source, " + clusterpin.ChangedError(c).Error() }
+func (c changedSource) Error() string { return "at the source, " + onecluster.ChangedError(c).Error() }
 
-func (c changedSource) Unwrap() error { return refusal{clusterpin.ChangedError(c)} }
+func (c changedSource) Unwrap() error { return refusal{onecluster.ChangedError(c)} }
 
 // checkSource refuses a response that comes from another cluster than the source.
 func (f *Follower) checkSource(response any) error {
-	want, got := f.sourceID.Load(), clusterpin.ClusterOf(response)
+	want, got := f.sourceID.Load(), onecluster.ClusterOf(response)
 	if want == 0 || got == 0 || got == want {
 		return nil
 	}

@@ -7,29 +7,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"math"
-	"slices"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/internal/backoff"
 )
-
-// maxLeaseRequests is how many leases are asked for at once: etcd has no request for
-// all of them with their times.
-const maxLeaseRequests = 32
-
-// shortTTL is the TTL, in seconds, up to which the grace period of a take-over covers any renewal
-// that the source has confirmed. It must not exceed lease.GracePeriod.
-const shortTTL = 60
 
 // errTakenOver means that the cluster accepts changes itself.
 var errTakenOver = errors.New("this cluster has taken over")
@@ -141,111 +130,6 @@ func (f *Follower) hasNewerUsers(ctx context.Context, there, here *clientv3.Auth
 	}
 	return false, divergence{errors.New("the source has older users and roles than this cluster, which may have the last copy of the lost changes: " +
 		"save a snapshot of this cluster, then follow again with an empty one; or take over with cleatctl follow --take-over --force")}
-}
-
-// compareLeases adds leases that are new at the source, and removes those that are gone
-// there. all renews the remaining times of the others too.
-//
-// The lists only tell which leases to ask for: another follower may add one between them,
-// and a member of etcd lists its own, even if it lags. The source's leader decides.
-func (f *Follower) compareLeases(ctx context.Context, all bool) error {
-	here, err := f.here.Leases(ctx)
-	if err != nil {
-		return err
-	}
-	var revision int64
-	if all {
-		revision = here.GetRevision()
-	}
-	there, err := f.sourceLeases(ctx, revision)
-	if err != nil {
-		return err
-	}
-	f.leases = map[int64]bool{}
-	for _, l := range here.Leases {
-		f.leases[int64(l.ID)] = true
-	}
-	doubtful := maps.Clone(f.leases)
-	for _, l := range there {
-		if id := int64(l.ID); all || !f.leases[id] {
-			doubtful[id] = true
-		} else {
-			delete(doubtful, id)
-		}
-	}
-	return f.copyLeases(ctx, slices.Collect(maps.Keys(doubtful)))
-}
-
-// copyLeases sets or removes leases as they are at the source. It notes in f.longLeases which of
-// them are longer than shortTTL.
-func (f *Follower) copyLeases(ctx context.Context, all []int64) (err error) {
-	f.longLeases = nil
-	for ids := range slices.Chunk(all, batchLeases) {
-		r := &admin.ReplayRequest{}
-		r.Leases, r.RemovedLeases, err = f.readLeases(ctx, ids)
-		if err != nil {
-			return err
-		}
-		if _, err := f.send(ctx, r); err != nil {
-			return err
-		}
-		for _, l := range r.Leases {
-			f.leases[l.Id] = true
-			if l.Ttl > shortTTL {
-				f.longLeases = append(f.longLeases, l.Id)
-			}
-		}
-		for _, id := range r.RemovedLeases {
-			delete(f.leases, id)
-		}
-	}
-	return nil
-}
-
-// sourceLeases lists the leases of a member of the source that has reached a revision.
-func (f *Follower) sourceLeases(ctx context.Context, revision int64) ([]clientv3.LeaseStatus, error) {
-	for began := time.Now(); ; _ = backoff.Sleep(ctx, pollInterval) {
-		r, err := f.source.Leases(ctx)
-		switch {
-		case err != nil:
-			return nil, fmt.Errorf("ask the source for its leases: %w", err)
-		case r.GetRevision() >= revision:
-			return r.Leases, nil
-		case time.Since(began) > f.slowTimeout():
-			return nil, fmt.Errorf("a member of the source stays at revision %d, and this cluster is at %d: name the other members in --from", r.GetRevision(), revision)
-		}
-	}
-}
-
-// readLeases returns the leases that the source has, and the IDs of the revoked ones. One
-// that has only expired counts as found: a fenced source cannot revoke it, so this cluster must.
-func (f *Follower) readLeases(ctx context.Context, ids []int64) (found []*admin.SourceLease, gone []int64, err error) {
-	read := make([]*admin.SourceLease, len(ids))
-	requests, ctx := errgroup.WithContext(ctx)
-	requests.SetLimit(maxLeaseRequests)
-	for i, id := range ids {
-		requests.Go(func() error {
-			r, err := f.source.TimeToLive(ctx, clientv3.LeaseID(id))
-			if err != nil {
-				return fmt.Errorf("ask the source for lease %x: %w", id, err)
-			}
-			if r.GrantedTTL > 0 {
-				read[i] = &admin.SourceLease{Id: id, Ttl: r.GrantedTTL, Remaining: max(r.TTL, 1)}
-			}
-			return nil
-		})
-	}
-	if err := requests.Wait(); err != nil {
-		return nil, nil, err
-	}
-	for i, l := range read {
-		if l == nil {
-			gone = append(gone, ids[i])
-		} else {
-			found = append(found, l)
-		}
-	}
-	return found, gone, nil
 }
 
 // compareHash compares the hashes of all keys with their history. They depend on the compact

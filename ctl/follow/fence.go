@@ -26,7 +26,8 @@ import (
 // No client of the source misses a write of this cluster. The source is closed before the first
 // one, and then refuses linearizable reads, watches and renewals. It may have confirmed renewals
 // after the comparison. The grace period covers those of the leases up to shortTTL (see
-// lease.Grace), and the remaining times of the others are read again from the closed source.
+// lease.Grace), and the remaining times of the others are read again from the closed source; see
+// leases.go.
 //
 // The two clusters never both accept writes, wherever a command dies and however many run. The
 // source's log orders the closing and a lift. If the lift is first, the closing fails and the

@@ -13,9 +13,6 @@
 // The cluster stores its position, so a follower can exit at any time, and the next one
 // resumes there. Two followers may run at once, because the cluster refuses a change that
 // it already has.
-//
-// This is an implementation package. The supported Go API is client, cleattest
-// and the protocols.
 package follow
 
 import (

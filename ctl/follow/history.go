@@ -90,11 +90,7 @@ func (f *Follower) recordDivergence(ctx context.Context, cause error) {
 	if !errors.As(cause, new(divergence)) {
 		return
 	}
-	state, err := f.send(context.WithoutCancel(ctx), &admin.ReplayRequest{Diverged: true})
-	if err == nil && !state.Diverged {
-		err = errors.New("its member is too old")
-	}
-	if err != nil {
+	if _, err := f.send(context.WithoutCancel(ctx), &admin.ReplayRequest{Diverged: true}); err != nil {
 		f.Report("This cluster has not recorded the refusal, so do not follow again: %v", err)
 	}
 }

@@ -111,5 +111,5 @@ func exhaustionCause(err error) string {
 	if e, ok := errors.AsType[exhaustion](err); ok {
 		return status.Convert(e.error).Message()
 	}
-	return reason.Message(err, reason.SiteFull)
+	return reason.Message(err)
 }

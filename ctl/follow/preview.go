@@ -62,9 +62,6 @@ func (f *Follower) compareClients(ctx context.Context) error {
 }
 
 func (f *Follower) reportInventory(found *admin.FollowInventory) {
-	if found == nil {
-		f.warn("this member has an earlier version, which gives leases no grace period: upgrade cleatd first")
-	}
 	if found.GetAuthEnabled() && found.PasswordUsers > 0 {
 		f.Report("Users with a password: %d, such as %q; the passwords stay valid, but their clients log in again, and need a certificate or an agent as well",
 			found.PasswordUsers, found.FirstPasswordUsers)

@@ -61,11 +61,9 @@ func (f *Follower) replay(ctx context.Context, after int64, events []*clientv3.E
 }
 
 func (f *Follower) send(ctx context.Context, r *admin.ReplayRequest) (state *admin.FollowState, err error) {
-	large := proto.Size(r) > partBytes
-	if large {
+	if proto.Size(r) > partBytes {
 		state, err = f.sendParts(ctx, r)
-	}
-	if !large || status.Code(err) == codes.Unimplemented { // an older member
+	} else {
 		state, err = f.calls.Replay(ctx, r)
 	}
 	if status.Code(err) == codes.InvalidArgument {

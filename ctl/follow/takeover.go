@@ -107,7 +107,7 @@ func (f *Follower) prepareTakeOver(ctx context.Context, fence *sourceFence) (*ad
 		return nil, err
 	}
 	err = f.checkBeforeLoad(ctx, state)
-	if errors.Is(err, errSourceCompacted) || err == nil && f.revocationsNeedSnapshot(ctx) {
+	if errors.Is(err, errSourceCompacted) {
 		return f.load(ctx)
 	}
 	return state, err
@@ -118,11 +118,13 @@ func (f *Follower) takeOver(ctx context.Context, fence *sourceFence) (*admin.Fol
 	if err != nil {
 		return nil, err
 	}
+	bySnapshot := false
 	err = f.whileFollowing(ctx, state, func(ctx context.Context) error {
 		if fence != nil {
 			if err := f.checkReady(ctx); err != nil {
 				return err
 			}
+			bySnapshot = f.hasManyLeases(ctx)
 		}
 		f.preview(ctx)
 		if err := fence.raise(ctx); err != nil {
@@ -133,13 +135,18 @@ func (f *Follower) takeOver(ctx context.Context, fence *sourceFence) (*admin.Fol
 	if err != nil {
 		return nil, err
 	}
-	if err := f.compareAll(ctx); err != nil {
+	if err := f.compareAll(ctx, !bySnapshot); err != nil {
 		return nil, err
 	}
 	if err := fence.close(ctx); err != nil {
 		return nil, err
 	}
-	if err := f.copyLeases(ctx, f.longLeases); err != nil {
+	if bySnapshot {
+		err = f.loadLeases(ctx)
+	} else {
+		err = f.copyLeases(ctx, f.longLeases)
+	}
+	if err != nil {
 		return nil, err
 	}
 	return f.acceptWrites(ctx, fence != nil)
@@ -201,8 +208,9 @@ func (f *Follower) awaitQuiet(ctx context.Context) error {
 	return nil
 }
 
-// compareAll is the last comparison, when the source no longer changes.
-func (f *Follower) compareAll(ctx context.Context) error {
+// compareAll is the last comparison, when the source no longer changes. It leaves out the
+// leases unless withLeases is set.
+func (f *Follower) compareAll(ctx context.Context, withLeases bool) error {
 	changed, err := f.usersChanged(ctx)
 	if changed {
 		_, err = f.load(ctx)
@@ -213,8 +221,10 @@ func (f *Follower) compareAll(ctx context.Context) error {
 	if _, err := f.copyRevocations(ctx, nil); err != nil {
 		return err
 	}
-	if err := f.compareLeases(ctx, true); err != nil {
-		return err
+	if withLeases {
+		if err := f.compareLeases(ctx, true); err != nil {
+			return err
+		}
 	}
 	return f.compareHash(ctx, f.requireRevision)
 }

@@ -9,9 +9,6 @@
 //
 // The record exists only while this process has a lease that it renews. Package ctl has
 // the command line.
-//
-// This is an implementation package. The supported Go API is client, cleattest
-// and the protocols.
 package register
 
 import (

@@ -160,7 +160,7 @@ func (f File) owner() durable.Owner {
 // holds reports whether the file has this content, and the owner and mode of its
 // settings.
 func (f File) holds(text []byte) bool {
-	old, err := os.ReadFile(f.Path)
+	old, err := usertext.ReadFileUpTo(f.Path, int64(len(text)))
 	if err != nil || !bytes.Equal(old, text) {
 		return false
 	}

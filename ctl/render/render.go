@@ -14,9 +14,6 @@
 //
 // Files with the same command to run are one service: they are rendered at the same
 // revision, and the command runs once for all of them. Package ctl has the command line.
-//
-// This is an implementation package. The supported Go API is client, cleattest
-// and the protocols.
 package render
 
 import (

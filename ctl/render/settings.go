@@ -57,9 +57,11 @@ var confdNames = map[string]string{
 	"template": "source", "destination": "file", "command": "run", "perms": "mode", "user": "owner", // and consul-template
 }
 
+const maxSettingsBytes = 64 << 10
+
 // ReadSettings reads the description of one file. Errors name its path.
 func ReadSettings(path string) (File, error) {
-	raw, err := os.ReadFile(path)
+	raw, err := usertext.ReadFileUpTo(path, maxSettingsBytes)
 	if err != nil {
 		return File{}, err
 	}

@@ -26,7 +26,8 @@ type memory struct {
 	down     error  // what reads and watches fail with
 	between  func() // runs after each read
 	denied   string // a key that cannot be read
-	reads    int
+	reads    int    // round trips
+	returned int    // keys
 }
 
 func newMemory(pairs ...string) *memory {
@@ -76,15 +77,47 @@ func inRange(op clientv3.Op) func(string) bool {
 	return func(k string) bool { return k == key || end != "" && k >= key && (k < end || end == "\x00") }
 }
 
-func (m *memory) Get(ctx context.Context, key string, options ...clientv3.OpOption) (*clientv3.GetResponse, error) {
+func (m *memory) Get(_ context.Context, key string, options ...clientv3.OpOption) (*clientv3.GetResponse, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.reads++
+	return m.getLocked(clientv3.OpGet(key, options...))
+}
+
+func (m *memory) Txn(context.Context) clientv3.Txn { return &reads{memory: m} }
+
+// reads is a transaction of gets.
+type reads struct {
+	clientv3.Txn
+	memory *memory
+	gets   []clientv3.Op
+}
+
+func (t *reads) Then(gets ...clientv3.Op) clientv3.Txn {
+	t.gets = gets
+	return t
+}
+
+func (t *reads) Commit() (*clientv3.TxnResponse, error) {
+	t.memory.mu.Lock()
+	defer t.memory.mu.Unlock()
+	t.memory.reads++
+	all := new(clientv3.TxnResponse)
+	for _, op := range t.gets {
+		r, err := t.memory.getLocked(op)
+		if err != nil {
+			return nil, err
+		}
+		all.Responses = append(all.Responses, &pb.ResponseOp{Response: &pb.ResponseOp_ResponseRange{ResponseRange: (*pb.RangeResponse)(r)}})
+	}
+	return all, nil
+}
+
+func (m *memory) getLocked(op clientv3.Op) (*clientv3.GetResponse, error) {
 	if m.down != nil {
 		return nil, m.down
 	}
-	op := clientv3.OpGet(key, options...)
-	if key == m.denied {
+	if m.denied != "" && inRange(op)(m.denied) {
 		return nil, rpctypes.ErrPermissionDenied
 	}
 	revision := op.Rev()
@@ -98,6 +131,7 @@ func (m *memory) Get(ctx context.Context, key string, options ...clientv3.OpOpti
 			response.Kvs = append(response.Kvs, &mvccpb.KeyValue{Key: []byte(k), Value: []byte(at[k])})
 		}
 	}
+	m.returned += len(response.Kvs)
 	if m.between != nil {
 		m.mu.Unlock()
 		m.between()

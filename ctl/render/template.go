@@ -6,7 +6,6 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"os"
 	"runtime"
 	"strings"
 	"text/template"
@@ -20,11 +19,14 @@ type Template struct{ parsed *template.Template }
 
 // ReadTemplate parses a file. Errors name its path and line.
 func ReadTemplate(path string) (*Template, error) {
-	text, err := os.ReadFile(path)
+	text, err := usertext.ReadFileUpTo(path, usertext.MaxSmallFile)
 	if err != nil {
 		return nil, fmt.Errorf("read the template: %w", err)
 	}
 	text = usertext.Decode(text)
+	if bytes.Contains(text, []byte("{\x00{")) { // the actions would be copied to the output as text
+		return nil, fmt.Errorf("%s is in UTF-16 without a byte order mark: save it in UTF-8", path)
+	}
 	if runtime.GOOS != "windows" { // programs here read \r as part of the last word
 		text = bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n"))
 	}
@@ -45,6 +47,7 @@ func ParseTemplate(name, text string) (*Template, error) {
 
 func (t *Template) execute(ctx context.Context, v *view) ([]byte, error) {
 	var text bytes.Buffer
+	v.ahead.template = t.parsed
 	if err := t.parsed.Funcs(functions(ctx, v)).Execute(&text, nil); err != nil {
 		return nil, explainTemplate(err, v)
 	}

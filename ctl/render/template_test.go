@@ -169,3 +169,13 @@ func FuzzTemplate_Parse(f *testing.F) {
 		}
 	})
 }
+
+func TestTemplate_RefusesUTF16WithoutAByteOrderMark(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "t")
+	if err := os.WriteFile(path, []byte("{\x00{\x001\x00}\x00}\x00"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := ReadTemplate(path); err == nil || !strings.Contains(err.Error(), "save it in UTF-8") {
+		t.Errorf("got %v", err)
+	}
+}

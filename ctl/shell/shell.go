@@ -4,8 +4,7 @@
 // file or of a service, and puts paths into them. Its neighbours are ctl/render and
 // ctl/register.
 //
-// This is an implementation package. The supported Go API is client, cleattest
-// and the protocols.
+// A [Job] runs the command of "cleatctl lock".
 package shell
 
 import (

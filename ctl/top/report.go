@@ -6,9 +6,6 @@
 // A [Sample] holds the members' metrics at one moment, and [Sample.Since] turns
 // two of them into a [Report] with the rates in between. [Screen] draws reports
 // on a terminal.
-//
-// This is an implementation package. The supported Go API is client, cleattest
-// and the protocols.
 package top
 
 import (
@@ -21,8 +18,8 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/ctl/cluster"
-	"github.com/cleatd/cleat/ctl/layout"
+
+	"github.com/cleatd/cleat/ctl/terminal"
 	"github.com/cleatd/cleat/internal/duration"
 	"github.com/cleatd/cleat/internal/hexid"
 )
@@ -115,7 +112,7 @@ func NewSample(s *admin.StatusResponse) (Sample, error) {
 func (s Sample) Since(before Sample) Report {
 	r := Report{Time: s.status.GetTime().AsTime(), Cluster: hexid.Short(s.status.GetClusterId()), Outage: s.Outage}
 	for _, m := range s.status.GetMembers() {
-		stats := MemberStats{Name: m.GetName(), ID: hexid.Short(m.GetId()), Role: cluster.Role(s.status, m), Unreached: m.GetUnreached()}
+		stats := MemberStats{Name: m.GetName(), ID: hexid.Short(m.GetId()), Role: Role(s.status, m), Unreached: m.GetUnreached()}
 		if own := m.GetStatus(); own != nil {
 			now := s.metrics[m.GetId()]
 			was, known := before.metrics[m.GetId()]
@@ -123,8 +120,8 @@ func (s Sample) Since(before Sample) Report {
 				was = now // it did not respond before, so there are no rates yet
 			}
 			stats.fill(now, was)
-			stats.Revision, stats.Behind = own.GetDatabase().GetRevision(), cluster.Lag(s.status, own)
-			if earlier := cluster.Member(before.status, m.GetId()).GetStatus(); earlier != nil && now.at.After(was.at) {
+			stats.Revision, stats.Behind = own.GetDatabase().GetRevision(), s.status.Unapplied(own)
+			if earlier := before.status.Member(m.GetId()).GetStatus(); earlier != nil && now.at.After(was.at) {
 				stats.Changes = max(0, float64(stats.Revision-earlier.GetDatabase().GetRevision())/now.at.Sub(was.at).Seconds())
 			}
 		}
@@ -155,7 +152,7 @@ func (r Report) Lines() []string { return r.Fit(0) }
 func (r Report) Fit(width int) []string {
 	lines := []string{fmt.Sprintf("cluster %s, %s, %s", r.Cluster, english.Plural(len(r.Members), "member", ""), r.Time.Local().Format(time.TimeOnly))}
 	if r.Outage != "" {
-		lines = append(lines, layout.Wrap(r.Outage, width)...)
+		lines = append(lines, terminal.Wrap(r.Outage, width)...)
 	}
 	lines = append(lines, r.table(width, "MEMBER ROLE READS/S P50 P99 WRITES/S P50 P99 LEASE/S OTHER/S", func(m MemberStats) []any {
 		return []any{m.Name, m.Role, formatCount(m.Reads), formatSeconds(m.ReadP50), formatSeconds(m.ReadP99),
@@ -167,7 +164,7 @@ func (r Report) Fit(width int) []string {
 	})...)
 	for _, m := range r.Members {
 		if m.Unreached != "" {
-			lines = append(append(lines, ""), layout.Wrap(fmt.Sprintf("%s (%s) is unreachable: %s", cmp.Or(m.Name, "member"), m.ID, m.Unreached), width)...)
+			lines = append(append(lines, ""), terminal.Wrap(fmt.Sprintf("%s (%s) is unreachable: %s", cmp.Or(m.Name, "member"), m.ID, m.Unreached), width)...)
 		}
 	}
 	return lines
@@ -191,7 +188,7 @@ func (r Report) table(width int, heading string, row func(MemberStats) []any) []
 			cells[0] = "  " + cells[0]
 		}
 	}
-	return append([]string{""}, layout.Table(rows, width, true)...)
+	return append([]string{""}, terminal.Table(rows, width, true)...)
 }
 
 func formatCount(n float64) string { return humanize.Comma(int64(n + 0.5)) }
@@ -202,4 +199,18 @@ func formatSeconds(seconds float64) string {
 		return "-"
 	}
 	return duration.Round(time.Duration(seconds * float64(time.Second))).String()
+}
+
+// Role returns leader, voter or learner, or announced for a member that has not
+// joined yet.
+func Role(s *admin.StatusResponse, m *admin.MemberStatus) string {
+	switch {
+	case m.GetAnnounced():
+		return "announced"
+	case m.GetId() == s.GetRaft().GetLeader():
+		return "leader"
+	case m.GetLearner():
+		return "learner"
+	}
+	return "voter"
 }

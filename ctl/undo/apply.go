@@ -9,11 +9,11 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cleatd/cleat/ctl/internal/guarded"
+	"github.com/cleatd/cleat/ctl/plan"
 )
 
 // DefaultMaxOps is the members' default limit of operations in a transaction.
-const DefaultMaxOps = guarded.DefaultMaxOps
+const DefaultMaxOps = plan.DefaultMaxOps
 
 // Result tells what Apply has done.
 type Result struct {
@@ -22,21 +22,17 @@ type Result struct {
 	Unknown   int     // further keys that may have been put back, all or none
 }
 
-// ConflictError means that others have changed its Keys since the comparison. Nothing
-// of their transaction was written.
-type ConflictError = guarded.ConflictError
-
 // Apply writes the changes in one transaction of up to maxOps operations if they
 // fit, otherwise in several, in the order of the keys' creation. It stops at the first
-// one that fails; the result says what was done. A conflict is a [ConflictError]. With force,
+// one that fails; the result says what was done. A conflict is a [plan.ConflictError]. With force,
 // only a key that has got a lease meanwhile is one.
 func (u *Undo) Apply(ctx context.Context, d *Difference, maxOps int, force bool) (Result, error) {
-	writer := guarded.Writer{Client: u.Client, Timeout: u.Timeout, MaxOps: max(maxOps, 1), Force: force, Progress: u.Progress}
+	writer := plan.Writer{Client: u.Client, Timeout: u.Timeout, MaxOps: max(maxOps, 1), Force: force, Progress: u.Progress}
 	slices.SortFunc(d.Changes, writeOrder)
 	defer slices.SortFunc(d.Changes, keyOrder)
-	writes := make([]guarded.Write, len(d.Changes))
+	writes := make([]plan.Write, len(d.Changes))
 	for i, c := range d.Changes {
-		writes[i] = guarded.Write{
+		writes[i] = plan.Write{
 			Key: c.Key, Value: c.Old.GetValue(), Delete: c.Old == nil, Seen: c.Seen, Stored: c.stored,
 		}
 	}

@@ -15,7 +15,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/cleatd/cleat/backup/file"
+	"github.com/cleatd/cleat/internal/backup/file"
 )
 
 // backup is the range as a snapshot has it. A snapshot is in the order of the changes, and an

@@ -18,9 +18,6 @@
 // the key, but its client keeps the lease.
 //
 // It uses only etcd's API. Package ctl above shows the difference and asks.
-//
-// This is an implementation package. The supported Go API is client, cleattest
-// and the protocols.
 package undo
 
 import (
@@ -38,7 +35,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/cleatd/cleat/ctl/internal/guarded"
+	"github.com/cleatd/cleat/ctl/plan"
 )
 
 // Client is the part of etcd's client that an undo needs.
@@ -263,7 +260,7 @@ func (u *Undo) list(ctx context.Context, revision int64) (entries []entry, at in
 // the first page. If that is the current one and is compacted meanwhile, the walk continues
 // at a newer one: writes are guarded by each key's own revision.
 func (u *Undo) walk(ctx context.Context, r Range, revision int64, keysOnly bool, fn func([]*mvccpb.KeyValue)) (first int64, err error) {
-	pages := guarded.Pager{Client: u.Client, Timeout: u.Timeout, Key: r.Key, End: r.End, Revision: revision, KeysOnly: keysOnly}
+	pages := plan.Pager{Client: u.Client, Timeout: u.Timeout, Key: r.Key, End: r.End, Revision: revision, KeysOnly: keysOnly}
 	for !pages.Done {
 		records, err := pages.Next(ctx)
 		if errors.Is(err, rpctypes.ErrCompacted) && revision == 0 && pages.Revision != 0 {

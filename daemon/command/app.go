@@ -5,9 +5,6 @@
 //
 // Package daemon does everything else. The package is separate from cmd/cleatd because
 // tools/manual writes the manual from the same help texts.
-//
-// This is an implementation package. The supported Go API is client, cleattest
-// and the protocols.
 package command
 
 import (
@@ -33,7 +30,7 @@ import (
 type Build struct{ Version, Commit string }
 
 // Main runs a command line, whose first element is the name of the program, and
-// returns the exit code. Under the name etcd it may run a trial; see package trial.
+// returns the exit code. Under the name etcd it may run a trial; see trial_flags.go.
 func (b Build) Main(args []string, stderr io.Writer) int {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)
 	defer stop()

@@ -13,10 +13,9 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon"
-	"github.com/cleatd/cleat/daemon/internal/listen"
-	"github.com/cleatd/cleat/daemon/internal/packaged"
+	"github.com/cleatd/cleat/daemon/listen"
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/etcdflags"
+	"github.com/cleatd/cleat/daemon/systemd"
 )
 
 const jsonFlag = "json"
@@ -52,7 +51,7 @@ func check(c *cli.Context) error {
 	if c.Args().Present() {
 		return settings.Refusef("unexpected argument %q", c.Args().First())
 	}
-	denied := packaged.FindCredentials(c.String("config"))
+	denied := systemd.FindCredentials(c.String("config"))
 	config, err := daemon.Check(c.String("config"), os.Environ(), givenFlags(c))
 	host, _ := os.Hostname() // without it, config has a name for none
 	for _, warning := range warnings(config, os.Environ(), host) {
@@ -102,7 +101,7 @@ const warningPrefix = "cleatd: warning: "
 // warnings says what cleatd would log about its settings, each with what to do after a
 // semicolon.
 func warnings(config settings.Config, environ []string, host string) (list []string) {
-	for _, name := range etcdflags.Variables(environ) {
+	for _, name := range settings.EtcdVariables(environ) {
 		list = append(list, fmt.Sprintf("etcd's variable %s is ignored; %s", name, variableAdvice(name)))
 	}
 	if changedName(host, config.Name) {
@@ -113,7 +112,7 @@ func warnings(config settings.Config, environ []string, host string) (list []str
 
 func printValid(c *cli.Context, config settings.Config) error {
 	if !c.Bool(jsonFlag) {
-		if file := packaged.ConfigFile(); file != "" && c.String("config") == "" {
+		if file := systemd.ConfigFile(); file != "" && c.String("config") == "" {
 			fmt.Fprintf(os.Stderr, "cleatd: no file was read; to check the service's settings, add --config %s\n", file)
 		}
 		_, err := fmt.Fprintln(c.App.Writer, "The configuration is valid.")

@@ -11,12 +11,11 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/etcdflags"
 )
 
 func expectReplacement(t *testing.T, flag string) {
 	t.Helper()
-	advice, variable := etcdflags.Advice(flag), "ETCD_"+strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
+	advice, variable := settings.EtcdFlagAdvice(flag), "ETCD_"+strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
 	if got := warnings(settings.Default(), []string{variable + "=x"}, settings.Default().Name); advice == "" || len(got) != 1 || !strings.Contains(got[0], variable+" is ignored; "+advice) {
 		t.Errorf("%s: %q", variable, got)
 	}
@@ -25,6 +24,12 @@ func expectReplacement(t *testing.T, flag string) {
 	}
 	if code, stderr := run("check", "--"+flag+"=x"); code != 2 || !strings.Contains(stderr, "--"+flag+" is a flag of etcd; "+advice) || strings.Contains(advice, "same name") {
 		t.Errorf("--%s: exit code %d, %s", flag, code, stderr)
+	}
+}
+
+func TestFlags_ARenamedOneNamesItsReplacement(t *testing.T) {
+	if code, stderr := run("check", "--audit-log=/a"); code != 2 || !strings.Contains(stderr, "use --access-log") {
+		t.Errorf("exit code %d, %s", code, stderr)
 	}
 }
 

@@ -21,9 +21,9 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/daemon/internal/datadir"
-	"github.com/cleatd/cleat/daemon/internal/packaged"
+	"github.com/cleatd/cleat/daemon/datadir"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/daemon/systemd"
 )
 
 const (
@@ -53,17 +53,17 @@ type offline struct {
 // cleatctl snapshot restore, which promises to read none. Even then root leaves no files of its own to the service.
 func loadOffline(c *cli.Context) (m offline, err error) {
 	m.forPerson = term.IsTerminal(int(os.Stdout.Fd()))
-	path := packaged.ConfigFile()
+	path := systemd.ConfigFile()
 	if c.IsSet(outputFlag) && !isReadable(path) { // it needs at most the settings of a bucket
 		path = ""
 	}
 	if path == "" || c.String("config") != "" || c.IsSet("data-dir") || os.Getenv("CLEATD_DATA_DIR") != "" || c.IsSet(progressFlag) && !c.IsSet(outputFlag) {
 		m.config, err = load(c)
-		m.sudo = os.Geteuid() == 0 && path != "" && filepath.Clean(m.config.DataDir) == packaged.StateDir
+		m.sudo = os.Geteuid() == 0 && path != "" && filepath.Clean(m.config.DataDir) == systemd.StateDir
 		return m, err
 	}
 	m.sudo = os.Geteuid() == 0
-	m.starts = m.sudo && packaged.HasSystemd()
+	m.starts = m.sudo && systemd.HasSystemd()
 	m.config, err = settings.Load(path, os.Environ(), givenFlags(c))
 	if err == nil && !c.IsSet(outputFlag) && errors.Is(unix.Access(m.config.DataDir, unix.W_OK), unix.EACCES) {
 		err = settings.Refusef("this user may not write to %s; run the command with sudo", m.config.DataDir)
@@ -84,7 +84,7 @@ func (m offline) asOwner(act func() error) error {
 	if !m.sudo {
 		return act()
 	}
-	return packaged.AsOwner(m.config.DataDir, act)
+	return systemd.AsOwner(m.config.DataDir, act)
 }
 
 // change runs act, which changes the data directory, and starts the member if m.starts.
@@ -92,15 +92,15 @@ func (m offline) change(act func() error) error {
 	if !m.starts {
 		return m.asOwner(act)
 	}
-	if err := packaged.LoadCredentials(); err != nil {
+	if err := systemd.LoadCredentials(); err != nil {
 		return err
 	}
-	return packaged.WhileStopped(func() error { return m.asOwner(act) })
+	return systemd.WhileStopped(func() error { return m.asOwner(act) })
 }
 
 // orOnline names the command of cleatctl that does the same, if err says that the member runs.
 func orOnline(c *cli.Context, err error) error {
-	if errors.Is(err, datadir.ErrInUse) || errors.Is(err, packaged.ErrRunning) {
+	if errors.Is(err, datadir.ErrInUse) || errors.Is(err, systemd.ErrRunning) {
 		return fmt.Errorf("%w; while the member runs, use %s instead", err, "cleatctl "+c.Command.Name)
 	}
 	return err
@@ -146,7 +146,7 @@ func (m offline) invite(w io.Writer, cluster uint64, machines int) error {
 		return nil
 	}
 	fmt.Fprintf(w, "The member runs. Within an hour, run this on each other machine (%d); the token is secret:\n  %s\n  sudo cleatd join --token %s '%s'\n",
-		machines, packaged.StopCommand, made.Token, made.Address)
+		machines, systemd.StopCommand, made.Token, made.Address)
 	return nil
 }
 

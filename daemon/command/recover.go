@@ -14,15 +14,16 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/cleatd/cleat/daemon"
-	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/datadir"
+	"github.com/cleatd/cleat/daemon/restore"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/state"
 	"github.com/cleatd/cleat/internal/usertext"
-	"github.com/cleatd/cleat/state"
 )
 
 const (
 	forceFlag        = "force-new-cluster"
-	ignoreBackupFlag = daemon.IgnoreBackupFlag
+	ignoreBackupFlag = restore.IgnoreBackupFlag
 )
 
 func (b Build) recoverCommand() *cli.Command {
@@ -82,9 +83,9 @@ func (b Build) recoverMember(c *cli.Context) error {
 		})
 	}
 	signal.Reset(syscall.SIGTERM, syscall.SIGINT) // an interrupted recovery can be repeated
-	var r daemon.RecoverResult
+	var r restore.RecoverResult
 	err = m.change(func() (err error) {
-		r, err = daemon.Recover(o, daemon.RecoverOptions{
+		r, err = daemon.Recover(o, restore.RecoverOptions{
 			IgnoreNewerBackup: c.Bool(ignoreBackupFlag),
 			Warn:              func(text string) { fmt.Fprintln(c.App.ErrWriter, warningPrefix+usertext.Line(text)) },
 		})
@@ -112,7 +113,7 @@ func describeLog(o daemon.Options) string {
 	return fmt.Sprintf("its log ends at term %d, index %d: choose the member with the highest term, then the highest index", end.Term, end.Index)
 }
 
-func printRecovered(w io.Writer, m offline, r daemon.RecoverResult) {
+func printRecovered(w io.Writer, m offline, r restore.RecoverResult) {
 	fmt.Fprintf(w, "Member %016x is now the only member of the new cluster %016x, at revision %d. %s\n", r.Member, r.Cluster, r.Revision, m.nextStep())
 	if r.Log.Index > 0 {
 		fmt.Fprintf(w, "Its log ended at term %d, index %d.\n", r.Log.Term, r.Log.Index)

@@ -6,9 +6,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cleatd/cleat/daemon"
+	"github.com/cleatd/cleat/daemon/restore"
+	"github.com/cleatd/cleat/internal/state"
 	"github.com/cleatd/cleat/raft"
-	"github.com/cleatd/cleat/state"
 )
 
 func TestPrintRecovered_NamesPossibleLoss(t *testing.T) {
@@ -21,7 +21,7 @@ invite them again (cleatctl invite), and add --discard to the printed command:
   0000000000000002  two
 `
 	output := new(strings.Builder)
-	printRecovered(output, offline{}, daemon.RecoverResult{
+	printRecovered(output, offline{}, restore.RecoverResult{
 		Cluster: 0xdef, Member: 0xabc, Revision: 7, Format: state.Format, Unconfirmed: 2, Log: raft.LogEnd{Term: 3, Index: 9},
 		Removed: []state.Member{{ID: 1, Name: "one"}, {ID: 2, Name: "two"}},
 	})
@@ -29,7 +29,7 @@ invite them again (cleatctl invite), and add --discard to the printed command:
 		t.Errorf("%s\nwant\n%s", output, want)
 	}
 	output.Reset()
-	printRecovered(output, offline{}, daemon.RecoverResult{Cluster: 0xdef, Member: 0xabc, Revision: 7, Format: state.Format})
+	printRecovered(output, offline{}, restore.RecoverResult{Cluster: 0xdef, Member: 0xabc, Revision: 7, Format: state.Format})
 	if strings.Count(output.String(), "\n") != 1 {
 		t.Errorf("for a single member: %s", output)
 	}
@@ -37,7 +37,7 @@ invite them again (cleatctl invite), and add --discard to the printed command:
 
 func TestPrintRecovered_SaysThatTheFormatRises(t *testing.T) {
 	output := new(strings.Builder)
-	printRecovered(output, offline{}, daemon.RecoverResult{Format: state.Format - 1})
+	printRecovered(output, offline{}, restore.RecoverResult{Format: state.Format - 1})
 	if !strings.Contains(output.String(), "a downgrade is no longer possible") {
 		t.Error(output)
 	}

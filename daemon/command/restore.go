@@ -24,14 +24,14 @@ import (
 	"github.com/urfave/cli/v2"
 	"golang.org/x/term"
 
-	"github.com/cleatd/cleat/backup"
-	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/daemon"
-	"github.com/cleatd/cleat/daemon/internal/datadir"
-	"github.com/cleatd/cleat/daemon/internal/packaged"
-	"github.com/cleatd/cleat/daemon/internal/source"
+	"github.com/cleatd/cleat/daemon/datadir"
+	"github.com/cleatd/cleat/daemon/restore"
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/agefile"
+	"github.com/cleatd/cleat/daemon/systemd"
+	"github.com/cleatd/cleat/internal/backup"
+	"github.com/cleatd/cleat/internal/backup/agefile"
+	"github.com/cleatd/cleat/internal/backup/archive"
 	"github.com/cleatd/cleat/internal/duration"
 	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/internal/usertext"
@@ -123,8 +123,9 @@ func (b Build) restore(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	options := daemon.RestoreOptions{
-		File: c.Args().First(), SkipHashCheck: c.Bool(skipHashFlag), BumpRevision: bump, KeepHistory: c.IsSet(bumpFlag), Progress: new(daemon.RestoreProgress),
+	options := restore.Options{
+		File: c.Args().First(), SkipHashCheck: c.Bool(skipHashFlag), BumpRevision: bump,
+		KeepHistory: c.IsSet(bumpFlag), Progress: new(restore.Progress),
 	}
 	options.AtRevision, options.AtTime, err = parseAt(c.String(atFlag))
 	if err != nil {
@@ -142,7 +143,7 @@ func (b Build) restore(c *cli.Context) error {
 	if c.IsSet(outputFlag) {
 		return writeOutput(c, m, options)
 	}
-	var r daemon.RestoreResult
+	var r restore.Result
 	err = m.change(func() (err error) {
 		r, err = b.restoreWithProgress(c, m.config, options)
 		if err != nil {
@@ -161,7 +162,6 @@ func (b Build) restore(c *cli.Context) error {
 
 // parseAt reads what cleatctl's --at does: a revision, the name of a backup, or a time.
 func parseAt(text string) (revision int64, when time.Time, err error) {
-	duration.ApplyTZ()
 	if b, ok := archive.ParseName(filepath.Base(text)); ok || text == "" {
 		return b.Revision, when, nil
 	}
@@ -193,24 +193,24 @@ func readIdentity(c *cli.Context) ([]byte, error) {
 	}
 }
 
-func writeOutput(c *cli.Context, m offline, o daemon.RestoreOptions) error {
+func writeOutput(c *cli.Context, m offline, o restore.Options) error {
 	path := c.String(outputFlag)
 	if o.BumpRevision > 0 || c.IsSet(clusterKeyFlag) || discards(c) || path == "-" {
 		return fmt.Errorf("%w: --%s needs the name of a file, and creates no member: use --%s, --%s and --%s when you restore that file",
 			daemon.ErrConfig, outputFlag, bumpFlag, clusterKeyFlag, discardFlag)
 	}
 	if m.starts {
-		if err := packaged.LoadCredentials(); err != nil {
+		if err := systemd.LoadCredentials(); err != nil {
 			return err
 		}
 	}
 	if os.Geteuid() == 0 {
-		packaged.ReadAlsoAsOwner(m.config.DataDir)
+		systemd.ReadAlsoAsOwner(m.config.DataDir)
 	}
 	identities, _ := agefile.ParseIdentities(o.Identity) // there are none, or readIdentity has checked them
 	end := reportProgress(c.Int(progressFlag), o.Progress)
-	r, err := source.Write(context.Background(), source.Request{
-		Name: o.File, At: source.Moment{Revision: o.AtRevision, Time: o.AtTime}, Identities: identities, SkipHashCheck: o.SkipHashCheck,
+	r, err := restore.WriteSnapshot(context.Background(), restore.SourceRequest{
+		Name: o.File, At: restore.Moment{Revision: o.AtRevision, Time: o.AtTime}, Identities: identities, SkipHashCheck: o.SkipHashCheck,
 		Member: outputMember(c, m), Config: &m.config, Done: &o.Progress.Done, Total: &o.Progress.Total, KeysOnly: c.IsSet(progressFlag), // for cleatctl undo
 	}, path)
 	if errors.Is(err, backup.ErrNoSpace) || datadir.IsDiskFull(err) {
@@ -218,12 +218,12 @@ func writeOutput(c *cli.Context, m offline, o daemon.RestoreOptions) error {
 	}
 	end()
 	if err != nil {
-		return source.Advise(err)
+		return restore.Advise(err)
 	}
 	printWarnings(r.DatedLater, r.Warnings)
 	if !c.Bool(jsonFlag) {
 		_, err = fmt.Fprintf(c.App.Writer, "Wrote %s from %s to %s. The file is not encrypted.\n",
-			source.Describe(r.Reached), r.Name, path)
+			restore.DescribeMoment(r.Reached), r.Name, path)
 		return err
 	}
 	result := map[string]any{"file": path, "source": r.Name, "cluster_id": "", "revision": r.Reached.Revision}
@@ -234,13 +234,13 @@ func writeOutput(c *cli.Context, m offline, o daemon.RestoreOptions) error {
 }
 
 // outputMember returns the cluster whose backups --output prefers. cleatctl undo names the one that
-// it is connected to in a variable, which an older cleatd ignores.
-func outputMember(c *cli.Context, m offline) (member source.Member) {
+// it is connected to in a variable.
+func outputMember(c *cli.Context, m offline) (member restore.StoredMember) {
 	if !c.IsSet(progressFlag) {
 		member.Cluster = datadir.ClusterOf(m.config.DataDir)
 		return member
 	}
-	_ = json.Unmarshal([]byte(os.Getenv("CLEAT_UNDO_CLUSTER")), &member) // an older cleatctl names none
+	_ = json.Unmarshal([]byte(os.Getenv("CLEAT_UNDO_CLUSTER")), &member) // without it, no cluster is preferred
 	member.Running = true
 	return member
 }
@@ -253,7 +253,9 @@ func printJSON(c *cli.Context, result map[string]any, name string, t time.Time) 
 	return json.NewEncoder(c.App.Writer).Encode(result)
 }
 
-func (b Build) restoreWithProgress(c *cli.Context, config settings.Config, options daemon.RestoreOptions) (daemon.RestoreResult, error) {
+func (b Build) restoreWithProgress(
+	c *cli.Context, config settings.Config, options restore.Options,
+) (restore.Result, error) {
 	end := reportProgress(c.Int(progressFlag), options.Progress)
 	defer func() { end() }()
 	confirm := confirmation(c)
@@ -270,7 +272,7 @@ func (b Build) restoreWithProgress(c *cli.Context, config settings.Config, optio
 
 // printError prints an error as one line, except for a list of the backups to choose from.
 func printError(w io.Writer, err error) {
-	if !errors.Is(err, source.ErrWhich) {
+	if !errors.Is(err, restore.ErrWhichBackup) {
 		daemon.PrintError(w, err)
 		return
 	}
@@ -291,7 +293,7 @@ func printWarnings(datedLater string, others []string) {
 	}
 }
 
-func printRestored(c *cli.Context, m offline, r daemon.RestoreResult) error {
+func printRestored(c *cli.Context, m offline, r restore.Result) error {
 	printWarnings(r.DatedLater, r.Warnings)
 	if c.Bool(jsonFlag) {
 		return printJSON(c, map[string]any{
@@ -303,7 +305,7 @@ func printRestored(c *cli.Context, m offline, r daemon.RestoreResult) error {
 	fmt.Fprintf(c.App.Writer, "Restored %s in %s: member %016x of the new cluster %016x, at revision %d. %s\n",
 		m.describeContents(r), m.config.DataDir, r.Member, r.Cluster, r.Revision, m.nextStep())
 	if c.IsSet(atFlag) || !r.SourceTime.IsZero() {
-		fmt.Fprintf(c.App.Writer, "The keys are those of %s in %s.\n", source.Describe(source.Moment{Revision: r.SourceRevision, Time: r.SourceTime}), r.File)
+		fmt.Fprintf(c.App.Writer, "The keys are those of %s in %s.\n", restore.DescribeMoment(restore.Moment{Revision: r.SourceRevision, Time: r.SourceTime}), r.File)
 	} else if r.File != c.Args().First() {
 		fmt.Fprintf(c.App.Writer, "The newest backup was %s.\n", r.File)
 	}
@@ -314,7 +316,7 @@ func printRestored(c *cli.Context, m offline, r daemon.RestoreResult) error {
 	return nil
 }
 
-func (m offline) describeContents(r daemon.RestoreResult) string {
+func (m offline) describeContents(r restore.Result) string {
 	if !m.forPerson {
 		return fmt.Sprintf("%d changes, %d leases, %d users and %d roles", r.Changes, r.Leases, r.Users, r.Roles)
 	}
@@ -332,7 +334,7 @@ const (
 
 // reportProgress shows the progress until end is called: as lines with the bytes read and
 // their expected total on a file descriptor, or if that is zero, on standard error.
-func reportProgress(fd int, p *daemon.RestoreProgress) (end func()) {
+func reportProgress(fd int, p *restore.Progress) (end func()) {
 	wait, every, clear := progressAfter, progressEvery, "\r\x1b[K"
 	show := func() { fmt.Fprint(os.Stderr, clear, progressLine(p)) }
 	switch {
@@ -371,7 +373,7 @@ func reportReason(fd int, r reason.Reason) {
 	}
 }
 
-func progressLine(p *daemon.RestoreProgress) string {
+func progressLine(p *restore.Progress) string {
 	done, total := p.Done.Load(), p.Total.Load()
 	if total == 0 {
 		return "restoring"
@@ -420,7 +422,7 @@ func readClusterKey(c *cli.Context) ([]byte, error) {
 
 const maxHoldersShown = 50
 
-func describeCA(r daemon.RestoreResult) string {
+func describeCA(r restore.Result) string {
 	n := len(r.CertificateHolders)
 	switch {
 	case r.CAKept:

@@ -12,7 +12,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/cleatd/cleat/daemon"
+	"github.com/cleatd/cleat/daemon/restore"
 )
 
 func TestParseAt(t *testing.T) {
@@ -68,7 +68,7 @@ func TestPrintRestored_KeepsTheReleasedWordsInAPipe(t *testing.T) {
 	} {
 		var output strings.Builder
 		c := cli.NewContext(&cli.App{Writer: &output}, new(flag.FlagSet), nil)
-		err := printRestored(c, offline{forPerson: forPerson}, daemon.RestoreResult{Changes: 1, Leases: 1, Users: 2})
+		err := printRestored(c, offline{forPerson: forPerson}, restore.Result{Changes: 1, Leases: 1, Users: 2})
 		if err != nil || !strings.HasPrefix(output.String(), want) {
 			t.Errorf("%v: %s, want %q", err, &output, want)
 		}

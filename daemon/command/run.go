@@ -16,9 +16,8 @@ import (
 	"google.golang.org/grpc/grpclog"
 
 	"github.com/cleatd/cleat/daemon"
-	"github.com/cleatd/cleat/daemon/internal/logqueue"
+	"github.com/cleatd/cleat/daemon/process"
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/etcdflags"
 	"github.com/cleatd/cleat/internal/usertext"
 )
 
@@ -107,7 +106,7 @@ func givenFlags(c *cli.Context) map[string]string {
 }
 
 func logEtcdVariables(log *slog.Logger, environ []string) {
-	for _, name := range etcdflags.Variables(environ) {
+	for _, name := range settings.EtcdVariables(environ) {
 		log.Warn("variable of etcd ignored", "variable", name, "advice", variableAdvice(name))
 	}
 }
@@ -117,10 +116,10 @@ func logEtcdVariables(log *slog.Logger, environ []string) {
 func variableAdvice(name string) string {
 	for _, s := range settings.All() {
 		if s.Env() == "CLEATD_"+strings.TrimPrefix(name, "ETCD_") {
-			return fmt.Sprintf("%s (%s)", etcdflags.Advice(name), s.Env())
+			return fmt.Sprintf("%s (%s)", settings.EtcdFlagAdvice(name), s.Env())
 		}
 	}
-	return etcdflags.Advice(name)
+	return settings.EtcdFlagAdvice(name)
 }
 
 func logChangedName(log *slog.Logger, host, name string) {
@@ -153,7 +152,7 @@ func (b Build) run(c *cli.Context) error {
 		return err
 	}
 	o.Reload = func() (settings.Config, error) { return load(c) }
-	o.Logger = slog.New(logqueue.Wrap(o.Logger.Handler())) // Open would, but other lines come first
+	o.Logger = slog.New(process.NewLogQueue(o.Logger.Handler())) // Open would, but other lines come first
 	log := o.Logger
 	redirectLibraries(log)
 	if flags, _ := c.App.Metadata[overriddenKey].([]string); len(flags) > 0 {

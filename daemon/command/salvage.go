@@ -7,7 +7,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/cleatd/cleat/daemon/internal/salvage"
+	"github.com/cleatd/cleat/daemon/repair"
 	"github.com/cleatd/cleat/daemon/settings"
 )
 
@@ -34,7 +34,7 @@ Example:
 			if c.NArg() != 2 || c.Args().Get(0) == "" || c.Args().Get(1) == "" {
 				return settings.Refusef("salvage needs two arguments, the data directory and the snapshot file to write")
 			}
-			report, err := salvage.Run(c.Context, c.Args().Get(0), c.Args().Get(1))
+			report, err := repair.Salvage(c.Context, c.Args().Get(0), c.Args().Get(1))
 			if err == nil {
 				_, err = fmt.Fprint(c.App.Writer, report)
 			}

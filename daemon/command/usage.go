@@ -11,8 +11,7 @@ import (
 
 	"github.com/cleatd/cleat/daemon"
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/etcdflags"
-	"github.com/cleatd/cleat/internal/spelling"
+	"github.com/cleatd/cleat/internal/usertext"
 )
 
 // usageError names the replacement of a flag of etcd, or the flag that a mistyped one resembles.
@@ -22,15 +21,18 @@ func usageError(c *cli.Context, err error, _ bool) error {
 	if !unknown {
 		return fmt.Errorf("%w: %v", daemon.ErrConfig, err)
 	}
+	if current := settings.NewName(name); current != "" {
+		return settings.Refusef("the flag --%s was renamed; use --%s", name, current)
+	}
 	isSetting := slices.ContainsFunc(settings.All(), func(s settings.Setting) bool { return s.Name == name })
-	if advice := etcdflags.Advice(name); advice != "" && !isSetting {
+	if advice := settings.EtcdFlagAdvice(name); advice != "" && !isSetting {
 		return fmt.Errorf("%w: --%s is a flag of etcd; %s (docs/reference/etcd-settings.md lists all)", daemon.ErrConfig, name, advice)
 	}
 	var names []string
 	for _, f := range c.Command.VisibleFlags() {
 		names = append(names, f.Names()[0])
 	}
-	if similar := spelling.Similar(name, names); len(similar) > 0 {
+	if similar := usertext.Similar(name, names); len(similar) > 0 {
 		return settings.Refusef("%v; did you mean --%s?", err, similar[0])
 	}
 	return settings.Refusef("%v; %s --help lists the flags", err, c.Command.HelpName)
@@ -42,7 +44,7 @@ func unknownCommand(c *cli.Context) error {
 	for _, command := range c.App.VisibleCommands() {
 		names = append(names, command.Name)
 	}
-	if similar := spelling.Similar(word, names); len(similar) > 0 && similar[0] != word {
+	if similar := usertext.Similar(word, names); len(similar) > 0 && similar[0] != word {
 		return settings.Refusef("unexpected argument %q; did you mean cleatd %s?", word, similar[0])
 	}
 	return settings.Refusef("unexpected argument %q; cleatd --help lists the commands and flags, "+

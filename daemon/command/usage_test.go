@@ -7,9 +7,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cleatd/cleat/daemon/internal/datadir"
+	"github.com/cleatd/cleat/daemon/datadir"
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/state"
+	"github.com/cleatd/cleat/internal/state"
 )
 
 func TestUsage_SuggestsOnlyWhatResembles(t *testing.T) {

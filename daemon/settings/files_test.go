@@ -39,13 +39,6 @@ func TestDropIns_LaterSourceOverrides(t *testing.T) {
 	}
 }
 
-func TestDropIns_OverrideADeprecatedName(t *testing.T) {
-	path, _ := writeDropIns(t, "audit-log = '/old'", map[string]string{"a.toml": "access-log = '/new'"})
-	if c, err := Load(path, nil, nil); err != nil || c.AuditLog != "/new" {
-		t.Errorf("%q, %v", c.AuditLog, err)
-	}
-}
-
 func TestDropIns_AreValidatedTogether(t *testing.T) {
 	path, _ := writeDropIns(t, "key-file = '/k'\nmax-txn-ops = 0", map[string]string{"a.toml": "cert-file = '/c'\nmax-txn-ops = 1"})
 	if _, err := Load(path, nil, nil); err != nil {

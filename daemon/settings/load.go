@@ -18,8 +18,6 @@ import (
 
 	"github.com/BurntSushi/toml"
 
-	"github.com/cleatd/cleat/daemon/internal/transient"
-	"github.com/cleatd/cleat/internal/etcdflags"
 	"github.com/cleatd/cleat/internal/usertext"
 )
 
@@ -74,19 +72,16 @@ func (p Problems) ErrorOrNil() error {
 
 // Load returns the configuration from the defaults, the [Files] of path (none if path
 // is empty), CLEATD_* variables and flags. A later source overrides an earlier one.
-// One source must not give a setting and its deprecated name different values.
 // Errors wrap ErrConfig and are Problems, except for a transient one of reading a file.
 func Load(path string, environ []string, flags map[string]string) (Config, error) {
 	l := loader{config: Default(), origins: map[string]origin{}}
 	for _, err := range l.files(path) {
-		if transient.Is(err) {
+		if IsTransient(err) {
 			return l.config, fmt.Errorf("configuration file: %v", err)
 		}
 		l.report("", "", "%v", err)
 	}
-	l.layer++
 	l.environ(environ)
-	l.layer++
 	for _, s := range All() {
 		if v, given := flags[s.Name]; given {
 			l.set(s, v, "flag --"+s.Name, "")
@@ -107,15 +102,13 @@ func Load(path string, environ []string, flags map[string]string) (Config, error
 
 type loader struct {
 	config   Config
-	layer    int               // counts the files, the environment and the flags
-	origins  map[string]origin // by the current name of a setting
+	origins  map[string]origin // by the name of the setting
 	problems Problems
 }
 
 type origin struct {
-	layer  int
 	source string // as in Problem
-	name   string // may be the deprecated one; empty if source names it
+	name   string // the setting's name; empty if source names it
 }
 
 func (l *loader) report(source, setting, format string, args ...any) {
@@ -125,17 +118,11 @@ func (l *loader) report(source, setting, format string, args ...any) {
 // set parses a value. A problem names the setting, unless name is empty because
 // the source already does.
 func (l *loader) set(s Setting, value, source, name string) {
-	before := l.config
 	if err := s.Set(&l.config, value); err != nil {
 		l.report(source, name, "%v", err)
 		return
 	}
-	current := cmp.Or(s.ReplacedBy(), s.Name)
-	if other, given := l.origins[current]; given && other.layer == l.layer && !s.Equal(&before, &l.config) {
-		l.report(source, name, "%q conflicts with %q (%s): both name the same setting; keep only %s",
-			s.Text(&l.config), s.Text(&before), other.source, current)
-	}
-	l.origins[current] = origin{l.layer, source, name}
+	l.origins[s.Name] = origin{source, name}
 }
 
 func (l *loader) setList(s Setting, values []any, source, name string) {
@@ -160,7 +147,7 @@ func (l *loader) setList(s Setting, values []any, source, name string) {
 	}
 	if s.listsPaths() { // joining the elements would lose the commas in them
 		*list = slices.DeleteFunc(texts, func(text string) bool { return text == "" })
-		l.origins[s.Name] = origin{l.layer, source, s.Name}
+		l.origins[s.Name] = origin{source, s.Name}
 		return
 	}
 	l.set(s, strings.Join(texts, ","), source, name)
@@ -175,7 +162,6 @@ func (l *loader) files(path string) (unread []error) {
 			unread = append(unread, err)
 			continue
 		}
-		l.layer++
 		l.file(file, raw)
 	}
 	if unlisted != nil {
@@ -246,7 +232,10 @@ func explainUnknown(known map[string]Setting, name string, value any) string {
 	if s, is := known[strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(name, "ETCD_"), "_", "-"))]; is {
 		return fmt.Sprintf("unknown setting %q; write %s", name, s.Name)
 	}
-	if advice := etcdflags.Advice(name); advice != "" {
+	if current := NewName(name); current != "" {
+		return fmt.Sprintf("the setting %q was renamed; write %s", name, current)
+	}
+	if advice := EtcdFlagAdvice(name); advice != "" {
 		return fmt.Sprintf("unknown setting %q, which is etcd's; %s", name, advice)
 	}
 	return fmt.Sprintf("unknown setting %q; cleatd --help lists all", name)
@@ -275,11 +264,11 @@ func lineOf(raw []byte, name string) string {
 	return fmt.Sprintf(":%d", 1+bytes.Count(raw[:at[0]], []byte("\n")))
 }
 
-// environ refuses a CLEATD_* variable that is no setting, as file refuses such a key. Most
-// are misspelled, and the member would run without the backup or the restriction that was meant.
 // InitVariable is the variable of cleatd's flag --init-if-empty, which is no setting.
 const InitVariable = "CLEATD_INIT_IF_EMPTY"
 
+// environ refuses a CLEATD_* variable that is no setting, as file refuses such a key. Most
+// are misspelled, and the member would run without the backup or the restriction that was meant.
 func (l *loader) environ(environ []string) {
 	values := variables(environ)
 	delete(values, "CLEATD_CONFIG")
@@ -292,7 +281,10 @@ func (l *loader) environ(environ []string) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(values)) {
 		if values[name] != "" && !serviceVariable.MatchString(name) {
-			advice := cmp.Or(etcdflags.Advice(name), "correct or unset it; cleatd --help lists all")
+			advice := cmp.Or(EtcdFlagAdvice(name), "correct or unset it; cleatd --help lists all")
+			if current := NewName(EtcdFlagName(name)); current != "" {
+				advice = "it was renamed, so set " + Setting{Name: current}.Env() + " instead"
+			}
 			l.report("variable "+name, "", "unknown setting; %s", advice)
 		}
 	}

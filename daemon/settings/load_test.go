@@ -47,7 +47,6 @@ func TestLoad_EverySettingFromEverySource(t *testing.T) {
 		"distributed-tracing-address": "localhost:4317", "distributed-tracing-sampling-rate": "7",
 		"quota-backend-bytes": "1", "auto-compaction-mode": "revision", "auto-compaction-retention": "7",
 		"access-log": "/a", "access-log-rules": "reads:secret/,none@prom",
-		"audit-log": "/a", "audit-log-rules": "reads:secret/,none@prom",
 		"backup-to": "/b", "backup-every": "2m0s", "backup-keep": "1 daily",
 		"backup-s3-endpoint": "https://s3.example.org:9000", "backup-s3-region": "eu-central-1", "backup-s3-addressing": "path", "administrators": "any", "backup-s3-ca-file": "/ca",
 		"continuous-backup-to": "/b", "continuous-backup-every": "1s", "continuous-backup-keep": "30d", "backup-s3-credentials": "web-identity",
@@ -85,35 +84,19 @@ func TestLoad_EverySettingFromEverySource(t *testing.T) {
 	}
 }
 
-func TestLoad_DeprecatedNames(t *testing.T) {
-	for name, c := range map[string]struct {
+func TestLoad_ARenamedSettingNamesItsReplacement(t *testing.T) {
+	for want, c := range map[string]struct {
 		file    string
 		environ []string
-		flags   map[string]string
-		want    string // the access log, or a part of the error
-		fails   bool
 	}{
-		"equal values":           {file: "access-log = \"/a\"\naudit-log = \"/a\"\n", want: "/a"},
-		"a flag overrides":       {file: "access-log = \"/a\"\n", flags: map[string]string{"audit-log": "/b"}, want: "/b"},
-		"a variable overrides":   {file: "audit-log = \"/a\"\n", environ: []string{"CLEATD_ACCESS_LOG=/b"}, want: "/b"},
-		"a conflict in the file": {file: "access-log = \"/a\"\naudit-log = \"/b\"\n", want: `:2: audit-log: "/b" conflicts with "/a"`, fails: true},
-		"conflicting variables": {
-			environ: []string{"CLEATD_AUDIT_LOG=", "CLEATD_ACCESS_LOG=/a"}, fails: true,
-			want: `variable CLEATD_AUDIT_LOG: "" conflicts with "/a" (variable CLEATD_ACCESS_LOG)`,
-		},
-		"conflicting flags": {
-			flags: map[string]string{"access-log-rules": "reads", "audit-log-rules": "writes"}, fails: true,
-			want: "keep only access-log-rules",
-		},
-		"a problem has the old name": {file: "audit-log = \"here\"\n", want: `:1: audit-log: "here"`, fails: true},
-		"a problem has the new name": {file: "access-log = \"here\"\n", want: `:1: access-log: "here"`, fails: true},
+		"renamed; write access-log":           {file: `audit-log = "/a"`},
+		"write access-log-rules":              {file: `audit-log-rules = ["reads"]`},
+		"set CLEATD_ACCESS_LOG instead":       {environ: []string{"CLEATD_AUDIT_LOG=/a"}},
+		"set CLEATD_ACCESS_LOG_RULES instead": {environ: []string{"CLEATD_AUDIT_LOG_RULES=reads"}},
 	} {
-		got, err := Load(writeConfig(t, c.file), c.environ, c.flags)
-		switch {
-		case c.fails && (!errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), c.want)):
-			t.Errorf("%s: %v, want %s", name, err, c.want)
-		case !c.fails && (err != nil || got.AuditLog != c.want):
-			t.Errorf("%s: the access log is %q, want %q: %v", name, got.AuditLog, c.want, err)
+		_, err := Load(writeConfig(t, c.file), c.environ, nil)
+		if !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want %s", err, want)
 		}
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/cleatd/cleat/daemon/internal/outside"
+	"github.com/cleatd/cleat/pki/outside"
 )
 
 // MinTLSVersion returns the oldest version of TLS on the client port, or 0 for an unknown one.

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cleatd/cleat/internal/agefile"
+	"github.com/cleatd/cleat/internal/backup/agefile"
 	"github.com/cleatd/cleat/internal/usertext"
 )
 

@@ -10,8 +10,7 @@
 // Package daemon applies the settings; daemon/command hands over the flags, and
 // tools/manual writes the configuration file and the manual from [All].
 //
-// This is an implementation package. The supported Go API is client, cleattest
-// and the protocols.
+// [Live] holds the settings of a running process. etcdflags.go says what replaces each flag of etcd.
 package settings
 
 import (
@@ -50,12 +49,11 @@ func (s Setting) Env() string {
 	return "CLEATD_" + strings.ToUpper(strings.ReplaceAll(s.Name, "-", "_"))
 }
 
-// renamed maps deprecated names to the current ones.
-var renamed = map[string]string{"audit-log": "access-log", "audit-log-rules": "access-log-rules"}
-
-// ReplacedBy returns the current name of a setting whose name is deprecated, and
-// otherwise "". Both names stand for the same value.
-func (s Setting) ReplacedBy() string { return renamed[s.Name] }
+// NewName returns the setting that has replaced a removed one, or "". It only serves error messages:
+// the removed name sets nothing.
+func NewName(removed string) string {
+	return map[string]string{"audit-log": "access-log", "audit-log-rules": "access-log-rules"}[removed]
+}
 
 // TOML returns the setting's value in c in the syntax of the configuration file.
 func (s Setting) TOML(c *Config) string {
@@ -86,7 +84,7 @@ func (s Setting) TOML(c *Config) string {
 	return ""
 }
 
-// All returns all settings in the order of the help, deprecated names included.
+// All returns all settings in the order of the help.
 func All() []Setting {
 	return []Setting{
 		{"name", OnRestart, "name of this member (default: the host name)", func(c *Config) any { return &c.Name }},
@@ -132,8 +130,6 @@ func All() []Setting {
 		{"memory-bytes", OnReload, "memory in bytes that this member may use for its clients and caches; 0: GOMEMLIMIT, else 90 % of the cgroup's limit, else half of the machine's memory (default: 0)", func(c *Config) any { return &c.MemoryBytes }},
 		{"access-log", OnReload, "journal, or path of a file, that records who reads and writes which keys (default: none)", func(c *Config) any { return &c.AuditLog }},
 		{"access-log-rules", OnReload, "what to record: all, reads, writes or none, with @USER and :PREFIX if only for them, such as none@backup,writes,reads:secret/; the first that matches decides (default: all)", func(c *Config) any { return &c.AuditLogRules }},
-		{"audit-log", OnReload, "deprecated name of access-log", func(c *Config) any { return &c.AuditLog }},
-		{"audit-log-rules", OnReload, "deprecated name of access-log-rules", func(c *Config) any { return &c.AuditLogRules }},
 		{"administrators", OnReload, "root or any: who may administer the cluster through this member while authentication is off: only the Unix socket, the user root and the role root, or any client, as in etcd (default: root)", func(c *Config) any { return &c.Administrators }},
 		{"metrics-users", OnReload, "number of users, up to 1000, whose traffic gets series of its own; everybody who can read the metrics then sees their names (default: 0, no metrics by user)", func(c *Config) any { return &c.MetricsUsers }},
 		{"acme-names", OnReload, "names for which ACME clients get certificates: host names, *.DOMAIN for all subdomains, addresses, networks (default: none, ACME is disabled)", func(c *Config) any { return &c.ACMENames }},

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
 // Package certificate has what every holder of a certificate needs, whether member or
-// client: a key with its signing request, PEM output, pools and the delays between failed
-// renewals. Package pemtext reads PEM.
+// client: a key with its signing request, PEM files, pools and the delays between failed
+// renewals.
 package certificate
 
 import (
@@ -17,6 +17,16 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/internal/backoff"
+)
+
+const (
+	// MaxClockDifference is the largest accepted difference between the clocks of a
+	// member and a joining machine.
+	MaxClockDifference = 5 * time.Minute
+
+	// Backdate is how long before its issuance a certificate of the cluster CA is valid, so that
+	// machines whose clocks are behind accept it.
+	Backdate = MaxClockDifference + time.Minute
 )
 
 // NewRequest makes a P-256 key and a signing request for it, in DER. The common name may

@@ -11,13 +11,36 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cleatd/cleat/internal/backupname"
+	"github.com/cleatd/cleat/internal/backup/backupname"
 )
 
-// errSyntax is replaced by a message with examples.
-var errSyntax = errors.New("not a time")
+// layouts are the forms of a date and time without its zone. CLOCK stands for each of clocks.
+var layouts = []string{
+	"2006-01-02",
+	"2006-01-02 CLOCK",
+	"2006-01-02TCLOCK",
+	"20060102T150405",             // ISO 8601's basic format, as in the names of backups
+	"Mon 2006-01-02 CLOCK",        // systemctl
+	"Mon Jan 2 CLOCK 2006",        // date, git log
+	"Mon 2 Jan CLOCK 2006",        // date in en_GB
+	"Mon 2 Jan 2006 CLOCK",        // date in en_US
+	"Monday 2 January 2006 CLOCK", // date in en_IN
+	"Mon, 2 Jan 2006 CLOCK",       // date -R
+	"2006 Jan 2 CLOCK",            // journalctl, after parseWithoutYear has added the year
+}
 
-// ParseMoment reads a time in the past, as people write it and as date, systemctl,
+var clocks = []string{"15:04", "15:04:05", "3:04 PM", "3:04:05 PM", "3:04PM", "3:04:05PM"}
+
+var (
+	agoSuffix = regexp.MustCompile(`(?i) ago$`)
+	unixTime  = regexp.MustCompile(`^@(-?\d{1,12})(\.\d+)?$|^(\d{10})(\.\d{6})$`) // also journalctl -o short-unix
+	// systemctlStatus matches a time with the remark that systemctl status adds.
+	systemctlStatus = regexp.MustCompile(`^([A-Z]{3} \d{4}-.*); .* AGO$`)
+	// errSyntax is replaced by a message with examples.
+	errSyntax = errors.New("not a time")
+)
+
+// ParseTime reads a time in the past, as people write it and as date, systemctl,
 // journalctl and git print it:
 //
 //	10 minutes ago, 10m, -10m   before now
@@ -28,13 +51,14 @@ var errSyntax = errors.New("not a time")
 //
 // A time without a zone is in that of now. With a date, it is refused if the clock skipped
 // it or has shown it twice. Only an explicit day can be in the future.
-func ParseMoment(text string, now time.Time) (time.Time, error) {
+func ParseTime(text string, now time.Time) (time.Time, error) {
 	text = strings.TrimSpace(text)
-	when, err := parseMoment(text, now)
+	when, err := parseTime(text, now)
 	when = when.In(now.Location())
 	switch {
 	case errors.Is(err, errSyntax), err == nil && (when.Year() < 1 || when.Year() > 9999):
-		return time.Time{}, fmt.Errorf("%q is not a time: use one such as 10 minutes ago, 14:00, yesterday 14:00, %s or %s",
+		return time.Time{}, fmt.Errorf(
+			"%q is not a time: use one such as 10 minutes ago, 14:00, yesterday 14:00, %s or %s",
 			text, now.Format("2006-01-02T15:04"), now.UTC().Format(time.RFC3339))
 	case err != nil:
 		return time.Time{}, fmt.Errorf("%q %w", text, err)
@@ -42,27 +66,17 @@ func ParseMoment(text string, now time.Time) (time.Time, error) {
 	return when, nil
 }
 
-// FormatMoment prints a time to the second, so that ParseMoment reads it back in the same
-// zone. It adds the offset only in the hour that the clock shows twice.
+// FormatMoment prints a time to the second, so that ParseTime reads it back in the same zone. It adds
+// the offset only in the hour that the clock shows twice, or if the local zone is not that of TZ.
 func FormatMoment(t time.Time) string {
-	if wall, err := time.Parse(time.DateTime, t.Format(time.DateTime)); err == nil && len(instants(wall, t.Location())) > 1 {
-		return t.Format(time.DateTime + " -0700")
+	text := t.Format(time.DateTime)
+	if wall, _ := parseWall(text); len(instants(wall, t.Location())) > 1 || checkTZ(t.Location()) != nil {
+		return text + t.Format(" -0700")
 	}
-	return t.Format(time.DateTime)
+	return text
 }
 
-var (
-	agoSuffix = regexp.MustCompile(`(?i) ago$`)
-	unixTime  = regexp.MustCompile(`^@(-?\d{1,12})(\.\d+)?$|^(\d{10})(\.\d{6})$`)            // the second is journalctl's short-unix
-	basicTime = regexp.MustCompile(`^(\d{4})(\d\d)(\d\d)T(\d\d)(\d\d)(\d\d)(Z|[+-]\d{4})?$`) // ISO 8601's basic format
-	// remark follows the time in systemctl status and in JavaScript's dates.
-	remark    = regexp.MustCompile(`;( .* ago)?$| \(([A-Za-z ]+)\)$`)
-	hasYear   = regexp.MustCompile(`\d{4}`)
-	isoDay    = regexp.MustCompile(`(\d{4}-\d\d-\d\d)(?:[Tt]|([Zz+]))`)
-	clockTime = regexp.MustCompile(`(?i)(?:^|\s)(\d\d?:\d\d(?::\d\d(?:[.,]\d+)?)?)(?:[\s\p{Zs}]*([ap]m)\b)?`)
-)
-
-func parseMoment(text string, now time.Time) (time.Time, error) {
+func parseTime(text string, now time.Time) (time.Time, error) {
 	if strings.EqualFold(text, "now") {
 		return now, nil
 	}
@@ -75,139 +89,71 @@ func parseMoment(text string, now time.Time) (time.Time, error) {
 		return time.Unix(seconds, int64(fraction)), nil
 	}
 	if backup, ok := backupname.Parse(text); ok {
-		text = backup.Time.Format(time.RFC3339)
+		return backup.Time, nil
 	}
-	text = basicTime.ReplaceAllString(text, "$1-$2-$3 $4:$5:$6$7")
-	w, ok := splitWithRemark(isoDay.ReplaceAllString(text, "$1 $2"))
+	text = strings.ToUpper(strings.Join(strings.Fields(text), " "))
+	text, zoneText := cutZone(systemctlStatus.ReplaceAllString(text, "$1"))
+	zone, err := parseZone(zoneText, now)
+	if err != nil {
+		return time.Time{}, err
+	}
+	return resolve(text, now.In(zone))
+}
+
+// resolve returns the instant at which the clock of now's zone showed a text that has no zone.
+func resolve(text string, now time.Time) (time.Time, error) {
+	today := now.Format(time.DateOnly)
+	yesterday := time.Date(now.Year(), now.Month(), now.Day()-1, 0, 0, 0, 0, time.UTC).Format(time.DateOnly)
+	if wall, ok := parseWall(today + " " + text); ok {
+		return lastOccurrence(wall, now), nil
+	}
+	wall, ok := parseWall(strings.NewReplacer("TODAY", today, "YESTERDAY", yesterday).Replace(text))
+	if !ok {
+		wall, ok = parseWithoutYear(text, now)
+	}
 	if !ok {
 		return time.Time{}, errSyntax
 	}
-	return w.resolve(now)
+	switch all := instants(wall, now.Location()); {
+	case len(all) == 0:
+		return time.Time{}, errors.New("was skipped when the clocks went forward: use an earlier or a later time")
+	case len(all) > 1 && !all[1].After(now):
+		return time.Time{}, fmt.Errorf("occurred twice, because the clocks went back: use %s or %s",
+			all[0].Format(time.RFC3339), all[1].Format(time.RFC3339))
+	default:
+		return all[0], nil
+	}
 }
 
-// writtenTime is a text taken apart. Each part may be missing.
-type writtenTime struct {
-	day, weekday string
-	clock        time.Duration // since midnight
-	hasClock     bool
-	zone         writtenZone
-}
-
-// splitWithRemark ignores a remark only if the rest leaves no doubt. Otherwise the remark
-// may be the day or the zone, and must be read or refused.
-func splitWithRemark(text string) (writtenTime, bool) {
-	found := remark.FindStringSubmatch(text)
-	if found == nil {
-		return split(text)
-	}
-	rest, ago, words := strings.TrimSuffix(text, found[0]), found[1], found[2]
-	if w, ok := split(rest); ok && hasYear.MatchString(w.day) && (words == "" || w.zone != writtenZone{}) {
-		return w, true
-	}
-	return split(rest + ago + " " + words)
-}
-
-// split takes the parts in any order: each program has its own.
-func split(text string) (w writtenTime, ok bool) {
-	if found := clockTime.FindStringSubmatch(text); found != nil {
-		before, after, _ := strings.Cut(text, found[0])
-		w.clock, w.hasClock = parseClock(found[1], found[2])
-		if !w.hasClock || after != "" && after[0] >= '0' && after[0] <= ':' {
-			return w, false
-		}
-		text = before + " " + after
-	}
-	var day []string
-	for word := range strings.FieldsSeq(strings.ReplaceAll(text, ",", " ")) {
-		switch {
-		case w.weekday == "" && parses(word, "Mon", "Monday"):
-			w.weekday = word
-		case parses(word, "Jan", "January"), strings.EqualFold(word, "today"), strings.EqualFold(word, "yesterday"), !w.zone.add(word):
-			day = append(day, word)
-		}
-	}
-	w.day = strings.ToLower(strings.Join(day, " "))
-	return w, w.day != "" || w.hasClock && w.weekday == ""
-}
-
-func parseClock(digits, half string) (time.Duration, bool) {
-	layouts := []string{"15:04", time.TimeOnly}
-	if half != "" {
-		layouts = []string{"3:04PM", "3:04:05PM"}
-	}
-	clock, ok := parseAny(digits+strings.ToUpper(half), layouts...)
-	return clock.Sub(time.Date(0, 1, 1, 0, 0, 0, 0, time.UTC)), ok
-}
-
-func parseAny(text string, layouts ...string) (time.Time, bool) {
+// parseWall returns the date and the time of day in a text, as a time in UTC. Unlike
+// time.ParseInLocation, this does not choose silently among the meanings of an ambiguous time.
+func parseWall(text string) (time.Time, bool) {
 	for _, layout := range layouts {
-		if parsed, err := time.Parse(layout, text); err == nil {
-			return parsed, true
+		for _, clock := range clocks {
+			if wall, err := time.Parse(strings.Replace(layout, "CLOCK", clock, 1), text); err == nil {
+				return wall, true
+			}
 		}
 	}
 	return time.Time{}, false
 }
 
-func parses(text string, layouts ...string) bool {
-	_, ok := parseAny(text, layouts...)
-	return ok
+// parseWithoutYear takes the current year, or the previous one if the time would be in the future.
+func parseWithoutYear(text string, now time.Time) (time.Time, bool) {
+	wall, ok := parseWall(fmt.Sprint(now.Year(), " ", text))
+	if all := instants(wall, now.Location()); !ok || len(all) > 0 && all[0].After(now) {
+		return parseWall(fmt.Sprint(now.Year()-1, " ", text))
+	}
+	return wall, true
 }
 
-// days returns the days that the text may mean, as midnight in UTC, the latest first.
-func (w writtenTime) days(now time.Time) []time.Time {
-	today := time.Date(now.Year(), now.Month(), now.Day(), 0, 0, 0, 0, time.UTC)
-	switch w.day {
-	case "":
-		return []time.Time{today, today.AddDate(0, 0, -1), today.AddDate(0, 0, -2)}
-	case "today":
-		return []time.Time{today}
-	case "yesterday":
-		return []time.Time{today.AddDate(0, 0, -1)}
-	}
-	if day, ok := parseAny(w.day, time.DateOnly, "2006/01/02", "Jan 2 2006", "2 Jan 2006", "January 2 2006", "2 January 2006"); ok {
-		return []time.Time{day}
-	}
-	var days []time.Time
-	for year := now.Year(); year >= now.Year()-1 && w.hasClock; year-- {
-		if day, ok := parseAny(fmt.Sprint(w.day, " ", year), "Jan 2 2006", "2 Jan 2006", "January 2 2006", "2 January 2006"); ok {
-			days = append(days, day)
+// lastOccurrence returns the latest instant up to now at which the clock showed the time of day of wall.
+func lastOccurrence(wall, now time.Time) time.Time {
+	for ; ; wall = wall.AddDate(0, 0, -1) {
+		if past := slices.DeleteFunc(instants(wall, now.Location()), now.Before); len(past) > 0 {
+			return past[len(past)-1]
 		}
 	}
-	return days
-}
-
-// resolve returns the latest meaning that is in the past, or else the last one.
-func (w writtenTime) resolve(now time.Time) (time.Time, error) {
-	zone, err := w.zone.location(now)
-	if err != nil {
-		zone = now.Location()
-	}
-	days := w.days(now.In(zone))
-	if len(days) > 0 && err != nil {
-		return time.Time{}, err
-	}
-	for i, day := range days {
-		wall := day.Add(w.clock)
-		all := instants(wall, zone)
-		past := slices.DeleteFunc(slices.Clone(all), now.Before)
-		switch {
-		case len(past) == 0 && i+1 < len(days) && (len(all) > 0 || w.day == "" || wall.After(now)):
-			continue
-		case w.weekday != "" && !strings.EqualFold(w.weekday[:3], day.Format("Mon")):
-			return time.Time{}, fmt.Errorf("has the wrong weekday, as %s is a %s: use a time without it", day.Format(time.DateOnly), day.Weekday())
-		case len(all) == 0 && !w.hasClock: // the day began after midnight
-			_, end := wall.AddDate(0, 0, -1).In(zone).ZoneBounds()
-			return end, nil
-		case len(all) == 0:
-			return time.Time{}, errors.New("was skipped when the clocks went forward: use an earlier or a later time")
-		case len(past) > 1 && w.day == "":
-			return past[1], nil
-		case len(past) > 1 && w.hasClock:
-			return time.Time{}, fmt.Errorf("occurred twice, because the clocks went back: use %s or %s", past[0].Format(time.RFC3339), past[1].Format(time.RFC3339))
-		}
-		return all[0], nil
-	}
-	return time.Time{}, errSyntax
 }
 
 // instants returns in order when the clocks of a zone show wall, which is given in UTC.

@@ -6,9 +6,10 @@ import (
 	"strings"
 	"testing"
 	"time"
+	_ "time/tzdata"
 )
 
-func TestParseMoment_AsPeopleWriteTimes(t *testing.T) {
+func TestParseTime_AsPeopleWriteTimes(t *testing.T) {
 	zone := time.FixedZone("CET", 3600)
 	now := time.Date(2026, 3, 1, 9, 30, 15, 500, zone)
 	day := func(month time.Month, day, hour, minute, second int) time.Time {
@@ -25,7 +26,7 @@ func TestParseMoment_AsPeopleWriteTimes(t *testing.T) {
 		"2026-02-03 14:00 CET": day(2, 3, 14, 0, 0), "@1770123605": day(2, 3, 14, 0, 5),
 		"Feb  3 14:00:05": day(2, 3, 14, 0, 5), "Feb 03 14:00:05": day(2, 3, 14, 0, 5), "Dec 31 23:00:00": day(0, 31, 23, 0, 0),
 	} {
-		if got, err := ParseMoment(text, now); err != nil || !got.Equal(want) {
+		if got, err := ParseTime(text, now); err != nil || !got.Equal(want) {
 			t.Errorf("%q: %v, %v, want %v", text, got, err, want)
 		}
 	}
@@ -33,7 +34,7 @@ func TestParseMoment_AsPeopleWriteTimes(t *testing.T) {
 		"", "ago", "soon", "10", "25:00", "14", "now 14:00", "tomorrow", "yesterday noon", "2026-13-01", "2026-02-30", "2026-02-03 14:00 PST",
 		"@", "@1e9", "@999999999999999", "1 month ago", "10m ago ago",
 	} {
-		if got, err := ParseMoment(text, now); err == nil {
+		if got, err := ParseTime(text, now); err == nil {
 			t.Errorf("%q was read as %v", text, got)
 		}
 	}
@@ -41,16 +42,16 @@ func TestParseMoment_AsPeopleWriteTimes(t *testing.T) {
 
 func mustZone(t testing.TB, tz string) *time.Location {
 	t.Helper()
-	zone, err := ParseTZ(tz)
+	zone, err := time.LoadLocation(tz)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return zone
 }
 
-const berlin = "CET-1CEST,M3.5.0,M10.5.0/3"
+const berlin = "Europe/Berlin"
 
-func TestParseMoment_AsProgramsPrintTimes(t *testing.T) {
+func TestParseTime_AsProgramsPrintTimes(t *testing.T) {
 	now := time.Date(2026, 12, 1, 9, 0, 0, 0, mustZone(t, berlin))
 	want := time.Date(2026, 5, 1, 12, 0, 30, 0, time.UTC)
 	for _, text := range []string{
@@ -61,44 +62,37 @@ func TestParseMoment_AsProgramsPrintTimes(t *testing.T) {
 		"Fri May 1 05:00:30 2026 -0700", "Fri May 1 14:00:30 2026", // git log
 		"20260501T120030Z", "20260501T140030", "/var/backups/cleat-00000000000000ab-20260501T120030Z-r7.db",
 		"cleat-00000000000000ab-20260501T120030Z-manual-r7.db", "cleat-00000000000000ab-20260501T120030Z-r7.db.age",
-		"2026-05-01 14:00:30 +0200 CEST", "2026-05-01 15:00:30 +0300 +03", "2026/05/01 14:00:30", // Go
-		"Fri May 01 2026 14:00:30 GMT+0200 (Central European Summer Time)", "May 1, 2026 2:00:30\u202fPM", // browsers
-		"2026-05-01 14:00:30 GMT+2", "2026-05-01 09:00:30 GMT-3", "2026-05-01 17:30:30 UTC+5:30", "2026-05-01 14:00:30 UTC +2", "2026-05-01t12:00:30z",
+		"Friday 01 May 2026 05:30:30 PM +0530", "Fri May  1 09:30:30 -0230 2026", "2026-05-01 2:00:30\u202fpm", "2026-05-01 2:00:30 PM CEST",
+		"2026-05-01 14:00:30 GMT+2", "2026-05-01 09:00:30 GMT-3", "2026-05-01 17:30:30 UTC+5:30", "2026-05-01t12:00:30z",
 	} {
-		if got, err := ParseMoment(text, now); err != nil || !got.Equal(want) {
+		if got, err := ParseTime(text, now); err != nil || !got.Equal(want) {
 			t.Errorf("%q: %v, %v, want %v", text, got, err, want)
 		}
 	}
 	for text, want := range map[string]string{
-		"Sat May 1 14:00:30 2026": "is a Friday", "Fri 2026-05-01 14:00:30 PDT": "the zone PDT", "2026-03-29 02:30": "skipped",
+		"Mar 29 02:30:00": "skipped", "Fri 2026-05-01 14:00:30 PDT": "the zone PDT", "2026-03-29 02:30": "skipped",
 		"2026-05-01 14:00 CET+1": "not a time", "2026-05-01 14:00 +01 +02": "not a time", "2026-05-01-14:00": "not a time", "14:00 PM": "not a time",
 		"1M": "not a time", "+10m": "not a time", "Fri 14:00": "not a time", "May 14:001": "not a time", "05/01/2026": "not a time",
 	} {
-		if got, err := ParseMoment(text, now); err == nil || !strings.Contains(err.Error(), want) {
+		if got, err := ParseTime(text, now); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v, %v, want %q", text, got, err, want)
 		}
 	}
 }
 
-func TestParseMoment_IgnoresNoPartThatMatters(t *testing.T) {
+func TestParseTime_IgnoresNoPartThatMatters(t *testing.T) {
 	for _, c := range []struct{ tz, text, want string }{
-		{berlin, "2026-05-01 14:00 (UTC)", "2026-05-01T14:00:00Z"},
-		{berlin, "2026-05-01 14:00 (CEST)", "2026-05-01T12:00:00Z"},
-		{berlin, "Fri, 1 May 2026 07:00:00 -0700 (PDT)", "2026-05-01T14:00:00Z"},
-		{berlin, "2026-05-01 14:00 (PDT)", "the zone PDT"},
+		{berlin, "2026-05-01 14:00 (UTC)", "not a time"},
 		{berlin, "May 1, 2026, 2:00:00 PM (Pacific Daylight Time)", "not a time"},
-		{berlin, "14:00 (yesterday)", "2026-05-01T12:00:00Z"},
-		{berlin, "14:00 UTC (yesterday)", "2026-05-01T14:00:00Z"},
 		{berlin, "14:00 +0200 (last week)", "not a time"},
 		{berlin, "14:00; 2 days ago", "not a time"},
-		{"GMT+2", "Fri May  1 12:00:00 GMT 2026", "also uses for -02:00"},
-		{"UTC+5", "Fri 2026-05-01 09:00:00 UTC", "also uses for -05:00"},
-		{"UTC+5", "2026-05-01 14:00:00 +0000 UTC", "2026-05-01T14:00:00Z"},
-		{"UTC+5", "2026-05-01T14:00:00Z", "2026-05-01T14:00:00Z"},
-		{"GMT+2", "2026-05-01 14:00 UTC", "2026-05-01T14:00:00Z"},
-		{"GMT0BST,M3.5.0/1,M10.5.0", "2026-05-01 14:00 GMT", "2026-05-01T14:00:00Z"},
+		{"Asia/Tokyo", "yesterday 14:00 UTC", "2026-05-01T14:00:00Z"},
+		{"Asia/Tokyo", "yesterday 14:00", "2026-05-02T05:00:00Z"},
+		{"Asia/Shanghai", "2026-05-01 14:00 CDT", "the zone CDT"},
+		{"Europe/London", "2026-05-01 14:00 GMT", "2026-05-01T14:00:00Z"},
+		{"Europe/London", "2026-05-01 14:00 -00:30", "2026-05-01T14:30:00Z"},
 	} {
-		when, err := ParseMoment(c.text, time.Date(2026, 5, 2, 18, 0, 0, 0, time.UTC).In(mustZone(t, c.tz)))
+		when, err := ParseTime(c.text, time.Date(2026, 5, 2, 18, 0, 0, 0, time.UTC).In(mustZone(t, c.tz)))
 		got := when.UTC().Format(time.RFC3339)
 		if err != nil {
 			got = err.Error()
@@ -110,7 +104,7 @@ func TestParseMoment_IgnoresNoPartThatMatters(t *testing.T) {
 }
 
 // On 25 October 2026, 02:30 is at 00:30 UTC in Berlin, and again at 01:30 UTC.
-func TestParseMoment_InTheRepeatedHour(t *testing.T) {
+func TestParseTime_InTheRepeatedHour(t *testing.T) {
 	zone := mustZone(t, berlin)
 	at := func(hour, minute int) time.Time {
 		return time.Date(2026, 10, 25, hour, minute, 0, 0, time.UTC).In(zone)
@@ -125,56 +119,33 @@ func TestParseMoment_InTheRepeatedHour(t *testing.T) {
 		{"02:30 CEST", at(5, 0), at(0, 30)}, {"2026-10-25 02:30 CET", at(5, 0), at(1, 30)},
 		{FormatMoment(at(0, 30)), at(5, 0), at(0, 30)}, {FormatMoment(at(1, 30)), at(5, 0), at(1, 30)},
 	} {
-		got, err := ParseMoment(c.text, c.now)
+		got, err := ParseTime(c.text, c.now)
 		if !got.Equal(c.want) || err != nil && !strings.Contains(err.Error(), "2026-10-25T02:30:00+02:00 or 2026-10-25T02:30:00+01:00") {
 			t.Errorf("%q at %v: %v, %v, want %v", c.text, c.now, got, err, c.want)
 		}
 	}
 }
 
-func TestParseMoment_OfADayWithoutMidnight(t *testing.T) {
-	now := time.Date(2026, 3, 8, 12, 0, 0, 0, mustZone(t, "CST5CDT,M3.2.0/0,M11.1.0/1")) // Havana
-	if got, err := ParseMoment("today", now); err != nil || got.Format(time.DateTime) != "2026-03-08 01:00:00" {
+func TestParseTime_RefusesAMidnightThatWasSkipped(t *testing.T) {
+	now := time.Date(2026, 3, 8, 12, 0, 0, 0, mustZone(t, "America/Havana"))
+	if got, err := ParseTime("today", now); err == nil || !strings.Contains(err.Error(), "skipped") {
 		t.Errorf("today began at %v, %v", got, err)
 	}
 }
 
-func TestParseTZ_ReadsPOSIXRules(t *testing.T) {
-	for tz, want := range map[string]string{berlin: "+0200", "UTC-2": "+0200", "GMT+2": "-0200", "<+0530>-5:30": "+0530", "JST-9": "+0900", "UTC0": "+0000", "Etc/UTC": "+0000"} {
-		if got := time.Date(2026, 7, 1, 0, 0, 0, 0, mustZone(t, tz)).Format("-0700"); got != want {
-			t.Errorf("TZ=%s is %s, want %s", tz, got, want)
-		}
-	}
-	for _, tz := range []string{"Europe/Berln", "CEST", "Etc/GMT+2", "+02:00", "CET-1CEST,M13"} {
-		if _, err := ParseTZ(tz); err == nil {
-			t.Errorf("TZ=%s was accepted", tz)
-		}
-	}
-}
-
-func FuzzParseTZ(f *testing.F) {
-	f.Add(berlin)
-	f.Add("<+0530>-5:30")
-	f.Fuzz(func(t *testing.T, tz string) {
-		if zone, err := ParseTZ(tz); err == nil {
-			_, _ = ParseMoment("14:00", time.Unix(1777636830, 0).In(zone)) // it must not panic
-		}
-	})
-}
-
-func FuzzParseMoment(f *testing.F) {
+func FuzzParseTime(f *testing.F) {
 	for _, text := range []string{"10 minutes ago", "14:00", "yesterday 14:00", "2026-02-03T14:00:05Z", "Feb  3 14:00:05", "@1770123605", "2026-02-03 14:00 UTC",
 		"Fri May  1 02:00:30 PM CET 2026", "20260501T120030Z", "14:00 GMT+2", "2026-02-03 14:00 (UTC)"} {
 		f.Add(text)
 	}
 	now := time.Date(2026, 3, 1, 9, 30, 15, 0, time.FixedZone("CET", 3600))
 	f.Fuzz(func(t *testing.T, text string) {
-		when, err := ParseMoment(text, now)
+		when, err := ParseTime(text, now)
 		if err != nil {
 			return
 		}
 		exact := when.Format(time.RFC3339Nano)
-		if again, err := ParseMoment(exact, now); err != nil || !again.Equal(when) {
+		if again, err := ParseTime(exact, now); err != nil || !again.Equal(when) {
 			t.Errorf("%q is %s, which is read as %v, %v", text, exact, again, err)
 		}
 	})

@@ -3,8 +3,8 @@
 package duration
 
 import (
-	"encoding/binary"
 	"fmt"
+	"os"
 	"regexp"
 	"slices"
 	"strconv"
@@ -12,92 +12,63 @@ import (
 	"time"
 )
 
-// writtenZone is the zone in a text. If it has both parts, as in "+0200 CEST", the offset counts.
-type writtenZone struct {
-	name   string
-	offset *time.Location
-}
-
 var (
-	// In zoneOffset, GMT+2 is east of Greenwich, as for date -d and unlike in TZ.
-	zoneOffset = regexp.MustCompile(`^(?i:UTC|GMT)?([+-])(0?\d|1[0-4])(?::?([0-5]\d))?$`)
-	zoneName   = regexp.MustCompile(`^(?:[Zz]|(?i:UTC|GMT)|[A-Z][A-Za-z][A-Z]{1,3})$`)
+	// withZone matches a text in upper case that has a zone after its time of day. The groups are
+	// the text before the zone, the zone, and a year after it.
+	withZone = regexp.MustCompile(`^(.*(?::\d\d|T\d{6})(?:[.,]\d+)?(?: ?[AP]M| \d{4})?) ?` +
+		`(Z|[A-Z]{3,4}|(?:UTC|GMT)?[+-][\d:]+)( \d{4})?$`)
+	// In zoneOffset, GMT+2 is east of Greenwich, as for date -d.
+	zoneOffset = regexp.MustCompile(`^(?:UTC|GMT)?([+-])(0?\d|1[0-4])(?::?([0-5]\d))?$`)
 )
 
-// add reports whether a word is part of a zone.
-func (z *writtenZone) add(word string) bool {
-	if z.name == "" && zoneName.MatchString(word) {
-		z.name = word
-		return true
+// cutZone separates the zone from the rest of a time, because the layouts of package time would
+// misread it: they take GMT+2 and every unknown abbreviation for UTC.
+func cutZone(text string) (rest, zone string) {
+	if found := withZone.FindStringSubmatch(text); found != nil {
+		return found[1] + found[3], found[2]
 	}
-	found := zoneOffset.FindStringSubmatch(word)
-	if found == nil {
-		return false
-	}
-	hours, _ := strconv.Atoi(found[2])   // the pattern allows only numbers
-	minutes, _ := strconv.Atoi(found[3]) // zero if missing
-	seconds := hours*3600 + minutes*60
-	if found[1] == "-" {
-		seconds = -seconds
-	}
-	switch {
-	case z.offset != nil: // some zones have their offset as their name
-		_, known := time.Time{}.In(z.offset).Zone()
-		return known == seconds
-	case z.name != "" && !isUTC(z.name): // CET +1 may mean either
-		return false
-	}
-	z.offset = time.FixedZone("", seconds)
-	return true
+	return text, ""
 }
 
-func isUTC(name string) bool {
-	return slices.Contains([]string{"Z", "UTC", "GMT"}, strings.ToUpper(name))
-}
-
-// location knows only the abbreviations of UTC and of now's zone: IST and CST each name
-// several zones.
-func (z writtenZone) location(now time.Time) (*time.Location, error) {
-	switch {
-	case z.offset != nil:
-		return z.offset, nil
-	case z.name == "":
+// parseZone returns now's zone for an empty text. It knows only the abbreviations of UTC and of
+// now's zone, because others are ambiguous: IST and CST each name several zones.
+func parseZone(text string, now time.Time) (*time.Location, error) {
+	if found := zoneOffset.FindStringSubmatch(text); found != nil {
+		hours, _ := strconv.Atoi(found[1] + found[2])         // the pattern allows only numbers
+		minutes, _ := strconv.Atoi(found[1] + "0" + found[3]) // they may be missing
+		return time.FixedZone("", hours*3600+minutes*60), nil
+	}
+	if text == "Z" {
+		return time.UTC, nil
+	}
+	if err := checkTZ(now.Location()); err != nil {
+		return nil, err
+	}
+	switch text {
+	case "":
 		return now.Location(), nil
+	case "UTC", "GMT":
+		return time.UTC, nil
 	}
 	for months := range 13 {
-		switch name, offset := now.AddDate(0, -months, 0).Zone(); {
-		case isUTC(z.name) && strings.EqualFold(name, z.name) && offset != 0: // date prints GMT under TZ=GMT+2
-			return nil, fmt.Errorf("has the zone %s, which TZ also uses for %s: use an offset instead, such as that or +00:00",
-				z.name, now.AddDate(0, -months, 0).Format("-07:00"))
-		case name == z.name:
+		if name, offset := now.AddDate(0, -months, 0).Zone(); strings.EqualFold(name, text) {
 			return time.FixedZone(name, offset), nil
 		}
 	}
-	if isUTC(z.name) {
-		return time.UTC, nil
-	}
-	return nil, fmt.Errorf("has the zone %s, which is not this machine's: set TZ, or use an offset such as +02:00", z.name)
+	return nil, fmt.Errorf("has the zone %s, which is not this machine's: set TZ, or use an offset such as +02:00", text)
 }
 
-// ParseTZ reads a value of the variable TZ that names no zone file, such as
-// CET-1CEST,M3.5.0,M10.5.0/3. Package time takes all those for UTC.
-func ParseTZ(tz string) (*time.Location, error) {
-	if name := strings.TrimPrefix(tz, ":"); name == "" || name == "/etc/localtime" || isUTC(strings.TrimPrefix(name, "Etc/")) {
-		return time.UTC, nil
-	}
-	// Package time does read such a rule at the end of a zone file (RFC 9636). This one has
-	// no transitions and one unnamed zone, which applies if the rule is invalid.
-	block := append([]byte("TZif2"), make([]byte, 15+4*4)...)
-	block = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(block, 1), 1)
-	block = append(block, make([]byte, 6+1)...)
-	zone, err := time.LoadLocationFromTZData(tz, slices.Concat(block, block, []byte("\n"+tz+"\n")))
-	if err == nil && posixName.MatchString(tz) {
-		if name, _ := time.Unix(0, 0).In(zone).Zone(); name != "" {
-			return zone, nil
-		}
-	}
-	return nil, fmt.Errorf("TZ=%q is neither a POSIX rule nor a zone that is installed here", tz)
-}
+// utcNames are the values of TZ that mean UTC on a machine without zone files.
+var utcNames = []string{"", "UTC", "UTC0", "GMT", "GMT0", "Etc/UTC", "Etc/GMT", "/etc/localtime"}
 
-// posixName keeps package time from reading the missing file Etc/GMT+2 as a rule.
-var posixName = regexp.MustCompile(`^(?:[A-Za-z]{3,}[-+0-9]|<)`)
+// checkTZ fails if zone is the local one, and package time has silently replaced it by UTC. That
+// happens if TZ is misspelled or is a POSIX rule. Even "GMT" in a time is then ambiguous, because
+// date prints it under TZ=GMT+2.
+func checkTZ(zone *time.Location) error {
+	tz := os.Getenv("TZ")
+	if zone != time.Local || zone.String() != "UTC" || slices.Contains(utcNames, strings.TrimPrefix(tz, ":")) {
+		return nil
+	}
+	return fmt.Errorf("depends on TZ=%q, which is no zone that is installed here: "+
+		"set TZ to one such as Europe/Berlin, or use a time with an offset", tz)
+}

@@ -10,6 +10,8 @@
 //	none      accept the member, which may still serve serializable reads
 //	one       remember it, and accept only its members
 //	several   refuse all members, until a survey finds only one
+//
+// A [Pin] keeps one long-running command with its cluster.
 package onecluster
 
 import (
@@ -32,9 +34,9 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/internal/durable"
 	"github.com/cleatd/cleat/internal/rpcerror"
-	"github.com/cleatd/cleat/internal/servercheck"
 )
 
 // The file in the bundle is a cache. It has the ID of the client's cluster, or unknown, and
@@ -70,8 +72,8 @@ type Guard struct {
 	at       time.Time
 }
 
-// New returns a guard whose surveys dial with the options.
-func New(b Bundle, options ...grpc.DialOption) *Guard {
+// NewGuard returns a guard whose surveys dial with the options.
+func NewGuard(b Bundle, options ...grpc.DialOption) *Guard {
 	return &Guard{bundle: b, options: options, turn: make(chan struct{}, 1)}
 }
 
@@ -174,7 +176,7 @@ func (g *Guard) askAll(ctx context.Context) (writable map[string][]string, leade
 // connection after the handshake, and counts as having none.
 func (g *Guard) ask(ctx context.Context, endpoint string) (cluster string, hasLeader bool) {
 	var shown atomic.Pointer[x509.Certificate]
-	security := servercheck.Credentials(credentials.NewTLS(g.bundle.TLS()), func(leaf *x509.Certificate) error {
+	security := certificate.CheckServer(credentials.NewTLS(g.bundle.TLS()), func(leaf *x509.Certificate) error {
 		shown.Store(leaf)
 		return nil
 	})

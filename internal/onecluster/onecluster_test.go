@@ -44,7 +44,7 @@ func TestAsk_AMemberThatTakesNoClientsNamesItsCluster(t *testing.T) {
 			_ = conn.Close()
 		}
 	})
-	if cluster, hasLeader := New(unverified{}).ask(t.Context(), listener.Addr().String()); cluster != "old" || hasLeader {
+	if cluster, hasLeader := NewGuard(unverified{}).ask(t.Context(), listener.Addr().String()); cluster != "old" || hasLeader {
 		t.Errorf("got cluster %q, with a leader: %v", cluster, hasLeader)
 	}
 }

@@ -17,10 +17,10 @@
 //
 // The invariant: a reason changes neither the code nor the message of an error, and rewording a
 // message changes no decision. Errors that etcd also has get no reason, because they must stay
-// identical to etcd's. Older versions of cleat send no reasons; older.go has their phrases.
+// identical to etcd's.
 //
 // Neighbours: within one process, use sentinels and errors.Is. Package rpcerror classifies the
-// errors of gRPC itself. A test in the module's root keeps comparisons of messages out.
+// errors of gRPC itself.
 package reason
 
 import (
@@ -92,16 +92,13 @@ const (
 	ReadTooLarge Reason = "READ_TOO_LARGE"
 	// SiteFull means that a cluster which follows another one has no space for its next changes.
 	SiteFull Reason = "SITE_FULL"
-	// CertificateIgnored means that the member cannot revoke a certificate by its contents. Only
-	// members that send no reasons are that old.
-	CertificateIgnored Reason = "CERTIFICATE_IGNORED"
 )
 
 // DiskFull means that "cleatd restore" has run out of disk space.
 const DiskFull Reason = "DISK_FULL"
 
 // LinePrefix begins the line by which "cleatd restore" passes a reason to cleatctl, among its lines
-// of progress. An older cleatctl ignores that line.
+// of progress.
 const LinePrefix = "reason="
 
 // domain distinguishes cleat's reasons from those of other servers, such as a proxy.
@@ -153,20 +150,10 @@ func withInfo(code codes.Code, message string, info *errdetails.ErrorInfo) error
 	return detailed.Err()
 }
 
-// Is reports whether err has the reason r. If err has no reason at all, as from an older version
-// of cleat, it looks for the phrase that those versions wrote.
-func Is(err error, r Reason) bool {
-	if err == nil {
-		return false
-	}
-	if attached := Attached(err); attached != None {
-		return attached == r
-	}
-	return hasOlderPhrase(err.Error(), r)
-}
+// Is reports whether err has the reason r.
+func Is(err error, r Reason) bool { return Attached(err) == r }
 
-// Attached returns the reason that accompanies err, in order to pass it on. Decisions use [Is],
-// which also understands older versions.
+// Attached returns the reason that accompanies err, or None.
 func Attached(err error) Reason {
 	if local, ok := errors.AsType[*reasonedError](err); ok {
 		return local.reason
@@ -184,17 +171,17 @@ func infoOf(err error) *errdetails.ErrorInfo {
 	return nil
 }
 
-// Message returns the message that came with the reason r, without the context that callers have
-// put before it. [Is] must have reported that err has this reason.
-func Message(err error, r Reason) string {
+// Message returns the message that came with the reason of err, without the context that callers
+// have put before it.
+func Message(err error) string {
 	if local, ok := errors.AsType[*reasonedError](err); ok {
 		return local.Error()
 	}
 	var received interface{ GRPCStatus() *status.Status }
-	if infoOf(err) != nil && errors.As(err, &received) {
+	if errors.As(err, &received) {
 		return received.GRPCStatus().Message()
 	}
-	return fromOlderPhrase(err.Error(), r)
+	return err.Error()
 }
 
 // tokenReasons are the reasons of a join that a new token remedies.
@@ -204,15 +191,7 @@ var tokenReasons = []Reason{
 }
 
 // BlamesToken reports whether a join was refused because of its token.
-func BlamesToken(err error) bool {
-	if err == nil {
-		return false
-	}
-	if attached := Attached(err); attached != None {
-		return slices.Contains(tokenReasons, attached)
-	}
-	return olderBlamesToken(err.Error())
-}
+func BlamesToken(err error) bool { return slices.Contains(tokenReasons, Attached(err)) }
 
 // Holder is the member that has the name which a joining machine wants.
 type Holder struct {
@@ -237,12 +216,6 @@ func NameTakenError(h Holder, message string) error {
 
 // NameHolder reports whether err has the reason NameTaken, and which member has the name.
 func NameHolder(err error) (h Holder, taken bool) {
-	if err == nil {
-		return Holder{}, false
-	}
-	if Attached(err) == None {
-		return olderNameHolder(err.Error())
-	}
 	info := infoOf(err)
 	if Reason(info.GetReason()) != NameTaken {
 		return Holder{}, false

@@ -63,35 +63,32 @@ func TestStatus_CanBeSentWithInvalidUTF8(t *testing.T) {
 	}
 }
 
-func TestIs_ReadsPhrasesOnlyWithoutAReason(t *testing.T) {
+func TestIs_IgnoresTheMessage(t *testing.T) {
 	const text = "pki: the token expired at noon"
-	ofProxy, err := status.New(codes.Unknown, text).WithDetails(&errdetails.ErrorInfo{Domain: "proxy", Reason: "X"})
+	foreign := &errdetails.ErrorInfo{Domain: "proxy", Reason: string(TokenExpired)}
+	ofProxy, err := status.New(codes.Unknown, text).WithDetails(foreign)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for name, c := range map[string]struct {
-		err  error
-		want bool
-	}{
-		"no error":                    {nil, false},
-		"an older version's":          {status.Error(codes.Unknown, text), true},
-		"another domain's reason":     {ofProxy.Err(), true},
-		"another reason":              {Error(codes.Unknown, NotServing, text), false},
-		"a reason of a newer version": {Error(codes.Unknown, "NEW", text), false},
+	for name, err := range map[string]error{
+		"no error":                    nil,
+		"no reason":                   status.Error(codes.Unknown, text),
+		"another domain's reason":     ofProxy.Err(),
+		"another reason":              Error(codes.Unknown, NotServing, text),
+		"a reason of a newer version": Error(codes.Unknown, "NEW", text),
 	} {
-		if Is(c.err, TokenExpired) != c.want || BlamesToken(c.err) != c.want {
-			t.Errorf("%s: want %v", name, c.want)
+		if Is(err, TokenExpired) || BlamesToken(err) {
+			t.Errorf("%s counts as an expired token", name)
 		}
 	}
 }
 
 func TestMessage_LeavesOutTheContext(t *testing.T) {
 	for want, err := range map[string]error{
-		"reworded":                     New(MemberCorrupt, "reworded"),
-		"reworded and sent":            Error(codes.Unavailable, MemberCorrupt, "reworded and sent"),
-		"this member is corrupt: wait": status.Error(codes.Unavailable, "this member is corrupt: wait"),
+		"reworded":          New(MemberCorrupt, "reworded"),
+		"reworded and sent": Error(codes.Unavailable, MemberCorrupt, "reworded and sent"),
 	} {
-		if got := Message(fmt.Errorf("get the status: %w", err), MemberCorrupt); got != want {
+		if got := Message(fmt.Errorf("get the status: %w", err)); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}
@@ -99,13 +96,8 @@ func TestMessage_LeavesOutTheContext(t *testing.T) {
 
 func TestNameHolder_NamesTheMember(t *testing.T) {
 	want := Holder{ID: "00000000000000ab", Name: "one"}
-	for _, err := range []error{
-		received(t, NameTakenError(want, "reworded")),
-		status.Error(codes.AlreadyExists, `member 00000000000000ab already has the name "one": change it`),
-	} {
-		if got, taken := NameHolder(err); got != want || !taken {
-			t.Errorf("%v: got %v, %v", err, got, taken)
-		}
+	if got, taken := NameHolder(received(t, NameTakenError(want, "reworded"))); got != want || !taken {
+		t.Errorf("got %v, %v", got, taken)
 	}
 	for _, err := range []error{nil, errors.New("other"), Error(codes.Unknown, TokenUnknown, "other")} {
 		if _, taken := NameHolder(err); taken {
@@ -140,7 +132,6 @@ func TestReasons_KeepTheirSpelling(t *testing.T) {
 		AgentNeedsLogin:      "AGENT_NEEDS_LOGIN",
 		OutsideNamespace:     "OUTSIDE_NAMESPACE",
 		ReadTooLarge:         "READ_TOO_LARGE",
-		CertificateIgnored:   "CERTIFICATE_IGNORED",
 		DiskFull:             "DISK_FULL",
 	} {
 		if string(is) != was {

@@ -5,6 +5,8 @@
 // TLS divides a write into records of 16 KB and gives them to the kernel one by one. With
 // large responses, the kernel then spends as much time on them as encryption takes. A
 // [Conn] collects the records of a write and sends up to eight at once.
+//
+// [DiagnoseHandshake] explains why a handshake has failed.
 package tlsconn
 
 import (
@@ -24,10 +26,11 @@ type Conn struct {
 
 const (
 	recordBytes = 16 << 10 // the most that a record holds
+	maxRecords  = 8
 	// MaxJoined is how many bytes are sent at once.
-	MaxJoined = 8 * recordBytes
-	// overhead is more than TLS adds to that many bytes.
-	overhead = 8 * 64
+	MaxJoined = maxRecords * recordBytes
+	// overhead is more than TLS adds to a record.
+	overhead = 64
 )
 
 // Server is [tls.Server].
@@ -66,7 +69,14 @@ func (c *Conn) Write(b []byte) (n int, err error) {
 }
 
 func (c *Conn) writeJoined(b []byte) (int, error) {
-	c.raw.hold()
+	records := (len(b) + recordBytes - 1) / recordBytes
+	pool := &buffers[records-1]
+	held, _ := pool.Get().(*[]byte)
+	if held == nil {
+		held = new(make([]byte, 0, records*(recordBytes+overhead)))
+	}
+	defer pool.Put(held)
+	c.raw.hold(held)
 	n, err := c.Conn.Write(b)
 	c.sending.Store(true)
 	defer c.sending.Store(false)
@@ -94,10 +104,9 @@ type joiner struct {
 	err  error   // of a failed send; what follows cannot be decrypted
 }
 
-var buffers = sync.Pool{New: func() any {
-	b := make([]byte, 0, MaxJoined+overhead)
-	return &b
-}}
+// buffers has a pool for each number of records, because a write keeps its buffer for as long as
+// the other side does not read.
+var buffers [maxRecords]sync.Pool
 
 func (j *joiner) Write(b []byte) (int, error) {
 	j.mu.Lock()
@@ -112,10 +121,10 @@ func (j *joiner) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-func (j *joiner) hold() {
+func (j *joiner) hold(buffer *[]byte) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.held = buffers.Get().(*[]byte)
+	j.held = buffer
 }
 
 func (j *joiner) send() error {
@@ -127,6 +136,5 @@ func (j *joiner) send() error {
 		_, j.err = j.Conn.Write(*held)
 	}
 	*held = (*held)[:0]
-	buffers.Put(held)
 	return j.err
 }

@@ -1,47 +1,35 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package usertext reads text as people save and copy it: in UTF-16 or with a byte-order
-// mark, as Notepad and PowerShell write files, or with what a mail program and a word
-// processor put around and into it.
+// Package usertext reads text that people save and copy: files with a byte order mark, as
+// Notepad and PowerShell write them, files of NAME=value lines, and pasted tokens.
 //
-// Line makes such text safe to show in a message. Keys and values of the store are data,
-// and pass through nothing else here.
+// [Line] and [Printable] make untrusted text safe to display. Keys and values of the store are
+// data, and pass through nothing else here.
+//
+// [ReadFileUpTo] and [LimitReader] refuse input that is too large.
 package usertext
 
 import (
-	"bytes"
-	"encoding/binary"
 	"strings"
 	"unicode"
-	"unicode/utf16"
+
+	textunicode "golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 )
 
-// Decode returns the text in UTF-8 without a byte-order mark. It knows UTF-16 by its
-// mark, or by the zero in the first character.
+// Decode removes a byte order mark, and converts the text to UTF-8 if the mark is that of UTF-16.
+// It returns any other text unchanged, even if that is invalid UTF-8.
 func Decode(text []byte) []byte {
-	var order binary.ByteOrder
-	switch {
-	case len(text) < 2:
-		return text
-	case text[0] == 0xff && text[1] == 0xfe, text[0] != 0 && text[1] == 0:
-		order = binary.LittleEndian
-	case text[0] == 0xfe && text[1] == 0xff, text[0] == 0 && text[1] != 0:
-		order = binary.BigEndian
-	default:
-		return bytes.TrimPrefix(text, []byte("\ufeff"))
-	}
-	units := make([]uint16, len(text)/2)
-	for i := range units {
-		units[i] = order.Uint16(text[2*i:])
-	}
-	return []byte(strings.TrimPrefix(string(utf16.Decode(units)), "\ufeff"))
+	decoded, _, _ := transform.Bytes(textunicode.BOMOverride(transform.Nop), text) // neither decoder fails
+	return decoded
 }
 
-// Word returns a text that has no blanks, such as a token, without the blanks, line ends,
-// invisible characters and quotes that copying has added.
+// Word removes the white space, invisible characters and quotes that copying adds to a single
+// word, such as a token.
 func Word(text string) string {
 	return strings.Map(func(r rune) rune {
-		if unicode.IsSpace(r) || unicode.In(r, unicode.Cc, unicode.Cf, unicode.Pi, unicode.Pf) || strings.ContainsRune("\"'`„‚<>", r) {
+		if unicode.In(r, unicode.White_Space, unicode.Cc, unicode.Cf, unicode.Pi, unicode.Pf) ||
+			strings.ContainsRune("\"'`„‚<>", r) {
 			return -1
 		}
 		return r

@@ -10,7 +10,8 @@ import (
 func TestDecode_HoweverTheFileWasSaved(t *testing.T) {
 	for text, want := range map[string]string{
 		"": "", "a": "a", "né\r\n": "né\r\n", "\ufeffné": "né",
-		"\xff\xfen\x00\xe9\x00": "né", "\xfe\xff\x00n\x00\xe9": "né", "n\x00\xe9\x00": "né", "\x00n\x00\xe9": "né", "\xff\xfe=\xd8\x00\xde": "😀",
+		"\xff\xfen\x00\xe9\x00": "né", "\xfe\xff\x00n\x00\xe9": "né", "\xff\xfe=\xd8\x00\xde": "😀",
+		"n\x00\xe9\x00": "n\x00\xe9\x00", "\ufeffn\xe9": "n\xe9", "\xff\xfen\x00a": "n\ufffd", "\xff": "\xff",
 	} {
 		if got := string(Decode([]byte(text))); got != want {
 			t.Errorf("%q is read as %q, want %q", text, got, want)

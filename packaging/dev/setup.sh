@@ -4,7 +4,7 @@
 # Gets the tools that tests need. A build and make test need none of them.
 # It lists what is missing first. A tool that runs from any directory is unpacked below
 # .build. The others are installed, as root on Debian, with their services disabled.
-#   setup.sh install   the tools of make test-all
+#   setup.sh install   the tools of make ci and make test-all
 #   setup.sh podman    podman, which the lab starts the container image with
 #   setup.sh lint      the tools of make lint-packages
 #   setup.sh life      Prometheus, which evaluates the alerts in make life

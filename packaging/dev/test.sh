@@ -3,13 +3,20 @@
 #
 # Runs tests, even after failures, and lists the skipped ones at the end.
 #   test.sh quick TAGS   the tests of make test, which need only Go
-#   test.sh rest TAGS    those that make test-all adds
+#   test.sh ci TAGS      those that make ci adds
+#   test.sh rest TAGS    those that make test-all adds to both
 # shellcheck disable=SC2046,SC2086 # lists of words
 # shellcheck disable=SC2317 # lane calls the functions by name
 set -uo pipefail
 cd "$(dirname "$0")/../.." || exit 1
 # The comparisons with etcd that make test runs: those of keys, leases and watches.
 core='^Test(Put|Range|Delete|Txn|Compact|Lease|Watch)'
+# The directories whose tests make ci runs under the race detector. make test-all adds the others.
+ci_trees='daemon|raft|watch|lease'
+# The suites below test that make ci runs. They need no browser, package or machine image.
+ci_suites=(session crash upgrade history witness)
+# This test of upgrade needs the programs of make faulty, so make test-all runs it.
+at_any_date='^TestDataDirectory_IsServedAtAnyDate$'
 
 # The race detector makes these dependencies up to a hundred times slower, so they are not
 # instrumented: the arithmetic of TLS and passwords, regexp, and Pebble's loops that
@@ -32,34 +39,70 @@ run() {
 	go test -json -vet=off -timeout 60m -p "$(nproc)" "$@" | .build/verdict "$skipped"
 }
 
-# Each half has three lanes, which run at the same time because most tests wait more than
+# Each stage has three lanes, which run at the same time because most tests wait more than
 # they compute. The slowest packages start first, so that none runs alone at the end.
 
-quick_packages() { run -p $(($(nproc) + 1)) ./daemon ./raft ./api ./...; }
+quick_packages() { run -p $(($(nproc) + 1)) ./daemon ./raft ./daemon/api ./...; }
 
 quick_programs() { run -parallel $((2 * $(nproc))) -run "$core" ./test/compat; }
 
 # The search starts a seed on each processor at once, and each keeps its disks in /dev/shm.
 quick_computations() { run -run KeepsAllRules ./test/simulation -runs 4 -processors 2; }
 
-# This repeats the tests of quick_packages, for the race detector. make test needs only Go,
-# so it cannot use the detector, which needs a C compiler.
-rest_packages() {
-	local code=0 cgo=0 race overlay package name names='' packages=''
+# raced runs tests under the race detector. make test needs only Go, so it cannot use the
+# detector, which needs a C compiler.
+raced() {
+	local cgo=0 race
 	race=$(sh packaging/dev/setup.sh race)
 	[ -z "$race" ] || cgo=1
 	CGO_ENABLED=$cgo GORACE=$race_options GOEXPERIMENT=${race:+nosizespecializedmalloc} \
 		GOFLAGS="$GOFLAGS$(printf ' -gcflags=%s=-race=false' "${uninstrumented[@]}")" \
-		run $race ./daemon ./api ./raft $(go list ./... | grep -vE '/cleat/(test/.*|packaging/lab|daemon|api|raft)$') || code=1
-	# Tests that skip themselves under the race detector (internal/testsupport/unraced) run here
-	# without it, unless they have no build tag and so are part of make test.
+		run $race "$@"
+}
+
+# unraced runs the tests that have skipped themselves under the race detector (test/support/unraced),
+# unless they have no build tag and so are part of make test.
+unraced() {
+	local package name names='' packages=''
 	while read -r package name; do
 		if grep -l "^func $name(" "$package"/*_test.go | xargs grep -q '^//go:build.*integration'; then
 			names+="|$name" packages+=" $package"
 		fi
 	done < <(sed -n 's|^github.com/cleatd/cleat\([^ ]*\) \([^ /:]*\)[^ ]*: unraced: .*|.\1 \2|p' "$skipped")
 	sed -i '/: unraced: /d' "$skipped"
-	[ -z "$names" ] || run -run "^(${names#|})\$" $(printf '%s\n' $packages | sort -u) || code=1
+	[ -z "$names" ] || run -run "^(${names#|})\$" $(printf '%s\n' $packages | sort -u)
+}
+
+# The tests of daemon run whole members, so the race detector sees all of a member's code.
+# They run one after the other and mostly wait, so two processes share them.
+ci_packages() {
+	local code=0 first_half='^Test[A-JS-Z]' first second
+	raced -exec true ./daemon >/dev/null # compiles once what the next three would each compile
+	raced -run "$first_half" ./daemon &
+	first=$!
+	raced -skip "$first_half" ./daemon &
+	second=$!
+	raced ./daemon/api ./raft $(go list ./... | grep -E "/cleat/($ci_trees)(/|\$)" | grep -vE '/cleat/(daemon|daemon/api|raft)$') || code=1
+	wait $first || code=1
+	wait $second || code=1
+	unraced || code=1
+	return $code
+}
+
+# The race detector cannot check the built programs that these test.
+ci_programs() {
+	local code=0
+	run -parallel $((2 * $(nproc))) -skip "$core" ./test/compat || code=1
+	run -skip "$at_any_date" "${ci_suites[@]/#/./test/}" || code=1
+	return $code
+}
+
+ci_computations() { make --no-print-directory check; }
+
+rest_packages() {
+	local code=0 overlay package name
+	raced ./kv ./pki ./internal/state ./test/support/... $(go list ./... | grep -vE "/cleat/($ci_trees|test|packaging/lab)(/|\$)") || code=1
+	unraced || code=1
 	# These show that a broken rule is noticed, and are built with it.
 	overlay=$(sh test/mutants/overlay.sh broken_apply broken_seal) || return
 	while read -r _ package name; do
@@ -68,13 +111,13 @@ rest_packages() {
 	return $code
 }
 
-# The race detector cannot check the built programs that these test. What make test has
-# run is left out: the core of compat, released and mutants. Only make life runs life,
-# and only make compare-failures runs the single failures.
+# These are the suites that no other lane runs; released and mutants are part of make test.
+# Only make life runs life, and only make compare-failures runs the single failures.
 rest_programs() {
-	local code=0
-	run -parallel $((2 * $(nproc))) -skip "$core" ./test/compat || code=1
-	run -skip '^TestSingleFailures_' ./test/session ./test/crash ./test/ui $(go list ./test/... | grep -vE '/cleat/test/(compat|session|crash|ui|simulation|model|released|mutants|life)$') || code=1
+	local code=0 others
+	others=$(IFS='|' && echo "${ci_suites[*]}|compat|support/.*|simulation|model|released|mutants|life")
+	run -skip '^TestSingleFailures_' ./test/ui $(go list ./test/... | grep -vE "/cleat/test/(ui|$others)\$") || code=1
+	run -run "$at_any_date" ./test/upgrade || code=1
 	go test -C packaging/tools -vet=off ./... || code=1
 	# The test of memory overloads the machine by itself, so only make lab runs it.
 	# Following all pages of the manual takes too long here, too.
@@ -84,25 +127,25 @@ rest_programs() {
 
 rest_computations() {
 	local code=0
-	make --no-print-directory --keep-going check elsewhere || code=1
+	make --no-print-directory elsewhere || code=1
 	# The skipped tests need flags; docs/internals/simulation.md has their commands.
 	run -skip '^(TestReplay|TestMutants_AreCaught|TestSimulation_CoversTheCore)$|KeepsAllRules' ./test/simulation ./test/model || code=1
 	run -run KeepsAllRules ./test/simulation -seed 5 -runs 16 || code=1 # make test has run the first four
 	return $code
 }
 
-# lane NAME NICENESS runs one lane of this half. It has the tag integration, except for
+# lane NAME NICENESS runs one lane of this stage. It has the tag integration, except for
 # the packages of make test. The tag is in GOFLAGS because go list needs it too.
 lane() {
 	local skipped=.build/skipped.$1
 	trap 'exit 130' INT # a lane in the background would otherwise ignore Ctrl-C
 	: >"$skipped"
 	[ "$2" = 0 ] || renice -n "$2" -p $BASHPID >/dev/null 2>&1
-	[ "${half}_$1" = quick_packages ] || export GOFLAGS="$GOFLAGS -tags=$tags,integration"
-	"${half}_$1"
+	[ "${stage}_$1" = quick_packages ] || export GOFLAGS="$GOFLAGS -tags=$tags,integration"
+	"${stage}_$1"
 }
 
-half=$1 tags=$2 failed=0
+stage=$1 tags=$2 failed=0
 mkdir -p .build
 go build -o .build/verdict ./tools/verdict || exit 1
 
@@ -119,5 +162,5 @@ cat .build/computations
 
 sort -u .build/skipped.{packages,programs,computations} | sed 's|^github.com/cleatd/cleat/|  |' >.build/skipped
 [ ! -s .build/skipped ] || { echo "Skipped tests:" && cat .build/skipped; }
-[ "$half" = quick ] || sh packaging/dev/setup.sh missing
+[ "$stage" = quick ] || sh packaging/dev/setup.sh missing
 exit $failed

@@ -24,6 +24,6 @@ elif [ "$commit" != "$(cat "$out/commit" 2>/dev/null)" ] || [ ! -e "$out/previou
 	echo "$commit" >"$out/commit"
 fi
 
-sed 's/^const Format = .*/& + 1/' state/format.go >"$out/format.go"
-echo "{\"Replace\": {\"$PWD/state/format.go\": \"$out/format.go\"}}" >"$out/overlay.json"
+sed 's/^const Format = .*/& + 1/' internal/state/format.go >"$out/format.go"
+echo "{\"Replace\": {\"$PWD/internal/state/format.go\": \"$out/format.go\"}}" >"$out/overlay.json"
 go build -overlay "$out/overlay.json" -ldflags '-s -w' -o "$out/next" ./cmd/cleatd

@@ -26,8 +26,8 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/status"
 
-	"github.com/cleatd/cleat/internal/testsupport/testca"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testca"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // contender is etcd or cleat in one row of the comparison. Each trial starts a new process in

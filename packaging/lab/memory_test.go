@@ -29,7 +29,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/cleatd/cleat/internal/memberlist"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // TestMemory_MembersSurviveAllLoadsAtOnce runs three members with default settings, each in a

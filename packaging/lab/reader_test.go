@@ -14,7 +14,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cleatd/cleat/internal/testsupport/transcript"
+	"github.com/cleatd/cleat/test/support/transcript"
 )
 
 // reader follows pages of the manual on the machines of a site.

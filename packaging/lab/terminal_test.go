@@ -15,7 +15,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cleatd/cleat/internal/testsupport/transcript"
+	"github.com/cleatd/cleat/test/support/transcript"
 )
 
 // terminal is a shell of the user admin on a machine. It keeps its variables, its directory

@@ -7,7 +7,8 @@
 #       static_configs: [{targets: ["db1:2382", "db2:2382", "db3:2382"]}]
 #
 # The setting listen-metrics opens that port; see docs/operate/monitoring.md.
-# Every fault that `cleatctl status` reports raises one of these alerts.
+# Every fault that `cleatctl status` reports raises one of these alerts. Those that select
+# cleat_findings by code leave the judgment to cleatd; see docs/reference/findings.md.
 # The runbooks are also installed as /usr/share/doc/cleat/docs/operate/alerts.md.
 # Test the rules with `promtool test rules cleat.rules_test.yml`.
 groups:
@@ -42,6 +43,14 @@ groups:
           summary: "Prometheus has no target for any cleat member: the cluster may be down, and no other alert can fire."
           description: "Check that the members run, and that the name of their job is the one in these rules."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatnotscraped"
+      - alert: CleatFindingsMissing
+        expr: etcd_server_has_leader{job="cleat"} unless on (job, instance) cleat_findings{job="cleat"}
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "cleat member {{ $labels.instance }} exports no findings: the alerts that use them cannot fire for it."
+          description: "Upgrade the member to the version of these rules, or stop dropping the metric cleat_findings."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatfindingsmissing"
       - alert: CleatMemberUnreachable
         # ALERTS also has the pending alerts. Those named here explain why a member is unreachable.
         expr: |
@@ -124,7 +133,7 @@ groups:
           description: "A comparison needs all members and one leader from start to end. See cleatctl status and the log of the leader."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatcorruptioncheckstale"
       - alert: CleatScrubFailing
-        expr: cleat_scrub_failing{job="cleat"} == 1
+        expr: sum without (code, severity) (cleat_findings{job="cleat", code="scrub-failing"}) > 0
         for: 30m
         labels: {severity: warning}
         annotations:
@@ -155,10 +164,7 @@ groups:
           description: "cleatctl status names the member and says what to do."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatrepairunfinished"
       - alert: CleatMaintenanceTurnTooLong
-        # Only the leader counts: a member that is cut off does not learn that a turn has ended.
-        expr: |
-          max by (job) (cleat_maintenance_turn_seconds{job="cleat"}
-            and on (job, instance) etcd_server_is_leader == 1) > 1800
+        expr: max by (job) (cleat_findings{job="cleat", code="maintenance-too-long"}) > 0
         labels: {severity: warning}
         annotations:
           summary: "A cleat member has had the turn for maintenance for more than 30 minutes: the others cannot reboot."
@@ -187,15 +193,15 @@ groups:
           description: "cleatctl status says whether to remove files outside its data directory, or to delete keys and compact. The alarm then clears by itself."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatnospace"
       - alert: CleatDiskLow
-        expr: cleat_disk_free_bytes{job="cleat"} < 2 * cleat_disk_reserve_bytes{job="cleat"}
+        expr: sum without (code, severity) (cleat_findings{job="cleat", code=~"disk-filled-by-others|disk-full|disk-low"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Free disk space of cleat member {{ $labels.instance }} is low: {{ $value | humanize1024 }}B."
+          summary: "Free disk space of cleat member {{ $labels.instance }} is low."
           description: "Writes are refused when it falls below the reserve (reserve-bytes)."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatdisklow"
       - alert: CleatQuotaLow
-        expr: etcd_mvcc_db_total_size_in_bytes{job="cleat"} > 0.9 * etcd_server_quota_backend_bytes{job="cleat"}
+        expr: sum without (code, severity) (cleat_findings{job="cleat", code="quota-low"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -239,13 +245,13 @@ groups:
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatslowrequests"
       - alert: CleatCertificateExpires
         # A member renews its certificate before the last fifth of cert-ttl, unless it expires with the CA.
-        # Certificates are backdated by 6 minutes. Older versions do not export the start.
+        # Certificates are backdated by 6 minutes. This rule and the next use Prometheus' clock instead of
+        # the findings, because a member whose clock is wrong takes its certificates for valid.
         expr: |
           (
-            cleat_pki_certificate_expiry_timestamp_seconds{job="cleat", kind="member"} - time() < (
-              (cleat_pki_certificate_expiry_timestamp_seconds{job="cleat", kind="member"}
+            cleat_pki_certificate_expiry_timestamp_seconds{job="cleat", kind="member"} - time()
+              < (cleat_pki_certificate_expiry_timestamp_seconds{job="cleat", kind="member"}
                 - cleat_pki_certificate_start_timestamp_seconds{job="cleat"} - 360) / 5
-              or 0 * cleat_pki_certificate_expiry_timestamp_seconds{job="cleat", kind="member"} + 3 * 86400)
             unless on (job, instance) cleat_pki_certificate_expiry_timestamp_seconds{job="cleat", kind="member"}
               == ignoring (kind) cleat_pki_certificate_expiry_timestamp_seconds{job="cleat", kind="intermediate"}
           )
@@ -265,7 +271,9 @@ groups:
           description: "The clock of that machine is or was ahead, or that of Prometheus is behind. cleatctl status names the certificate."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatcertificatenotyetvalid"
       - alert: CleatOutsideCertificates
-        expr: cleat_outside_problems{job="cleat"} > 0
+        expr: |
+          sum without (code, severity) (
+            cleat_findings{job="cleat", code=~"cert-file-expired|crl-expired|outside-.*"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -282,7 +290,7 @@ groups:
           description: "The client cannot reconnect after that. cleatctl status on a member shows its address, and whether it needs a new certificate or only a restart."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatclientcertificateexpires"
       - alert: CleatHandshakesFail
-        expr: cleat_tls_failing_clients{job="cleat"} > 0
+        expr: sum without (code, severity) (cleat_findings{job="cleat", code="handshakes-failing"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -306,13 +314,12 @@ groups:
           description: "The log of the member has the reason: journalctl -u cleatd."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatbackupfailing"
       - alert: CleatBackupExposure
-        # The median, because a member that is cut off or stalled reports 0. Those without the backup report -1.
-        # The threshold must be above three times continuous-backup-every.
-        expr: quantile by (job) (0.5, cleat_backup_exposure_seconds{job="cleat"} >= 0) > 120
+        # The median, because a member that is cut off does not know what the others have saved.
+        expr: quantile by (job) (0.5, sum without (code, severity) (cleat_findings{job="cleat", code=~"backup-behind|backup-failing-and-behind"})) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The continuous backup of the cleat cluster lacks the writes of the last {{ $value | humanizeDuration }}."
+          summary: "The continuous backup of the cleat cluster lacks recent writes."
           description: "They would be lost with the members. cleatctl status shows the cause."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatbackupexposure"
       - alert: CleatBackupGap
@@ -326,15 +333,15 @@ groups:
           description: "The chain has a gap, was lost, or has changes that the cluster lacks. cleatctl status says which."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatbackupgap"
       - alert: CleatFollowLag
-        expr: cleat_follow_lag_seconds{job="cleat"} > 30
+        expr: sum without (code, severity) (cleat_findings{job="cleat", code=~"follow-lag|follow-lag-unknown"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "cleat member {{ $labels.instance }} lags behind the cluster that it follows by {{ $value | humanizeDuration }}."
+          summary: "cleat member {{ $labels.instance }} lags behind the cluster that it follows."
           description: "cleatctl follow has stopped, cannot reach its source, or is too slow: systemctl status cleatctl-follow."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatfollowlag"
       - alert: CleatFenced
-        expr: max by (job) (cleat_fenced{job="cleat"}) == 1
+        expr: max by (job) (cleat_findings{job="cleat", code=~"fenced|handed-over"}) > 0
         for: 5m
         labels: {severity: critical}
         annotations:

@@ -10,9 +10,8 @@ tests:
       - {series: 'up{job="cleat", instance="c"}', values: '1x60'}
       - {series: 'etcd_server_has_leader{job="cleat", instance="a"}', values: '1x60'}
       - {series: 'etcd_server_leader_changes_seen_total{job="cleat", instance="a"}', values: '1x60'}
-      - {series: 'cleat_disk_free_bytes{job="cleat", instance="a"}', values: '1000x60'}
-      - {series: 'cleat_disk_reserve_bytes{job="cleat", instance="a"}', values: '100x60'}
-      - {series: 'etcd_mvcc_db_total_size_in_bytes{job="cleat", instance="a"}', values: '1000x60'}
+      - {series: 'cleat_findings{job="cleat", instance="a", code="disk-low", severity="warning"}', values: '0x60'}
+      - {series: 'cleat_findings{job="cleat", instance="a", code="quota-low", severity="warning"}', values: '0x60'}
       - {series: 'cleat_raft_log_hung_total{job="cleat", instance="a"}', values: '3x60'}
       - {series: 'grpc_server_handled_total{job="cleat", instance="a", grpc_method="Put", grpc_code="OK"}', values: '0+100x60'}
       - {series: 'grpc_server_handled_total{job="cleat", instance="a", grpc_method="Put", grpc_code="Unavailable"}', values: '0+1x60'}
@@ -66,8 +65,8 @@ tests:
   - name: handshakes that fail for a while, and for good
     interval: 1m
     input_series:
-      - {series: 'cleat_tls_failing_clients{job="cleat", instance="brief"}', values: '0x10 1x9'}
-      - {series: 'cleat_tls_failing_clients{job="cleat", instance="a"}', values: '2x20'}
+      - {series: 'cleat_findings{job="cleat", instance="brief", code="handshakes-failing", severity="warning"}', values: '0x10 1x9'}
+      - {series: 'cleat_findings{job="cleat", instance="a", code="handshakes-failing", severity="warning"}', values: '2x20'}
     alert_rule_test:
       - eval_time: 20m
         alertname: CleatHandshakesFail
@@ -77,21 +76,21 @@ tests:
   - name: an outside certificate that is replaced at once, and one that is not
     interval: 1m
     input_series:
-      - {series: 'cleat_outside_problems{job="cleat", instance="replaced"}', values: '0x8 1 1'}
-      - {series: 'cleat_outside_problems{job="cleat", instance="a"}', values: '1x10'}
+      - {series: 'cleat_findings{job="cleat", instance="replaced", code="outside-certificate-expires", severity="warning"}', values: '0x8 1 1'}
+      - {series: 'cleat_findings{job="cleat", instance="a", code="outside-certificate-expires", severity="warning"}', values: '1x10'}
     alert_rule_test:
       - eval_time: 10m
         alertname: CleatOutsideCertificates
         exp_alerts:
           - exp_labels: {job: cleat, instance: a, severity: warning}
             exp_annotations: {summary: "An outside CA, server certificate or revocation list of cleat member a expires soon, or cannot be loaded.", description: "cleatctl status on that member names the file.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatoutsidecertificates"}
-  - name: a continuous backup that one member loses at once and the other after 20 minutes, a member that is cut off, and one without it
+  - name: a continuous backup that one member loses at once and the other after 20 minutes, and a member that is cut off
     interval: 1m
     input_series:
-      - {series: 'cleat_backup_exposure_seconds{job="cleat", instance="a"}', values: '0x19 0+60x10'}
-      - {series: 'cleat_backup_exposure_seconds{job="cleat", instance="b"}', values: '0+60x30'}
-      - {series: 'cleat_backup_exposure_seconds{job="cleat", instance="cut-off"}', values: '0x30'}
-      - {series: 'cleat_backup_exposure_seconds{job="cleat", instance="off"}', values: '-1x30'}
+      - {series: 'cleat_findings{job="cleat", instance="a", code="backup-failing-and-behind", severity="warning"}', values: '0x19 1x10'}
+      - {series: 'cleat_findings{job="cleat", instance="b", code="backup-failing", severity="warning"}', values: '1x19 0x10'}
+      - {series: 'cleat_findings{job="cleat", instance="b", code="backup-failing-and-behind", severity="warning"}', values: '0x19 1x10'}
+      - {series: 'cleat_findings{job="cleat", instance="cut-off", code="backup-behind", severity="warning"}', values: '0x30'}
       - {series: 'cleat_backup_continuous_failing{job="cleat", instance="b"}', values: '1x30'}
     alert_rule_test:
       - {eval_time: 19m, alertname: CleatBackupExposure, exp_alerts: []}
@@ -104,7 +103,7 @@ tests:
         alertname: CleatBackupExposure
         exp_alerts:
           - exp_labels: {job: cleat, severity: warning}
-            exp_annotations: {summary: "The continuous backup of the cleat cluster lacks the writes of the last 10m 0s.", description: "They would be lost with the members. cleatctl status shows the cause.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatbackupexposure"}
+            exp_annotations: {summary: "The continuous backup of the cleat cluster lacks recent writes.", description: "They would be lost with the members. cleatctl status shows the cause.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatbackupexposure"}
   - name: gaps that members find while they run, before their first scrape, and again after a restart
     interval: 1m
     input_series:
@@ -131,24 +130,24 @@ tests:
   - name: second sites whose follower runs, restarts, has stopped or has never reported, and one that takes over
     interval: 1m
     input_series:
-      - {series: 'cleat_follow_lag_seconds{job="cleat", instance="runs"}', values: '5x20'}
-      - {series: 'cleat_follow_lag_seconds{job="cleat", instance="restarts"}', values: '5x17 65 125 185'}
-      - {series: 'cleat_follow_lag_seconds{job="cleat", instance="stopped"}', values: '0+60x20'}
-      - {series: 'cleat_follow_lag_seconds{job="cleat", instance="unknown"}', values: '_x13 Inf Inf Inf Inf Inf Inf Inf Inf'}
-      - {series: 'cleat_follow_lag_seconds{job="cleat", instance="took-over"}', values: '0+60x19 0'}
+      - {series: 'cleat_findings{job="cleat", instance="runs", code="follow-lag", severity="fault"}', values: '0x20'}
+      - {series: 'cleat_findings{job="cleat", instance="restarts", code="follow-lag", severity="fault"}', values: '0x17 1 1 1'}
+      - {series: 'cleat_findings{job="cleat", instance="stopped", code="follow-lag", severity="fault"}', values: '0 1x19'}
+      - {series: 'cleat_findings{job="cleat", instance="unknown", code="follow-lag-unknown", severity="warning"}', values: '_x13 1x7'}
+      - {series: 'cleat_findings{job="cleat", instance="took-over", code="follow-lag", severity="fault"}', values: '1x19 0'}
     alert_rule_test:
       - eval_time: 20m
         alertname: CleatFollowLag
         exp_alerts:
           - exp_labels: {job: cleat, instance: stopped, severity: warning}
-            exp_annotations: {summary: "cleat member stopped lags behind the cluster that it follows by 20m 0s.", description: "cleatctl follow has stopped, cannot reach its source, or is too slow: systemctl status cleatctl-follow.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatfollowlag"}
+            exp_annotations: {summary: "cleat member stopped lags behind the cluster that it follows.", description: "cleatctl follow has stopped, cannot reach its source, or is too slow: systemctl status cleatctl-follow.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatfollowlag"}
           - exp_labels: {job: cleat, instance: unknown, severity: warning}
-            exp_annotations: {summary: "cleat member unknown lags behind the cluster that it follows by +Inf.", description: "cleatctl follow has stopped, cannot reach its source, or is too slow: systemctl status cleatctl-follow.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatfollowlag"}
+            exp_annotations: {summary: "cleat member unknown lags behind the cluster that it follows.", description: "cleatctl follow has stopped, cannot reach its source, or is too slow: systemctl status cleatctl-follow.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatfollowlag"}
   - name: a fence that stays fires once for the cluster
     interval: 1m
     input_series:
-      - {series: 'cleat_fenced{job="cleat", instance="a"}', values: '0 1x10'}
-      - {series: 'cleat_fenced{job="cleat", instance="b"}', values: '0 1x10'}
+      - {series: 'cleat_findings{job="cleat", instance="a", code="fenced", severity="fault"}', values: '0 1x10'}
+      - {series: 'cleat_findings{job="cleat", instance="b", code="fenced", severity="fault"}', values: '0 1x10'}
     alert_rule_test:
       - {eval_time: 3m, alertname: CleatFenced}
       - eval_time: 10m
@@ -257,13 +256,11 @@ tests:
               summary: "A cleat member was removed for its repair, and is not back: the cluster tolerates fewer failures."
               description: "cleatctl status names the member and says what to do."
               runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatrepairunfinished"
-  - name: a turn lasts for 40 minutes, and a member that is cut off misses its end
+  - name: a turn lasts for 40 minutes
     interval: 1m
     input_series:
-      - {series: 'etcd_server_is_leader{job="cleat", instance="a"}', values: '1x60'}
-      - {series: 'etcd_server_is_leader{job="cleat", instance="b"}', values: '0x60'}
-      - {series: 'cleat_maintenance_turn_seconds{job="cleat", instance="a"}', values: '1+60x40 0x19'}
-      - {series: 'cleat_maintenance_turn_seconds{job="cleat", instance="b"}', values: '1+60x60'}
+      - {series: 'cleat_findings{job="cleat", instance="a", code="maintenance-too-long", severity="warning"}', values: '0x29 1x10 0x19'}
+      - {series: 'cleat_findings{job="cleat", instance="b", code="maintenance-too-long", severity="warning"}', values: '0x60'}
     alert_rule_test:
       - {eval_time: 29m, alertname: CleatMaintenanceTurnTooLong, exp_alerts: []}
       - eval_time: 31m
@@ -334,10 +331,8 @@ tests:
       - {series: 'cleat_refused_starts{job="cleat", instance="b", server_id="7", reason="duplicate"}', values: '1x60'}
       - {series: 'cleat_other_clusters{job="cleat", instance="a"}', values: '1x60'}
       - {series: 'cleat_other_clusters{job="cleat", instance="b"}', values: '0x60'}
-      - {series: 'cleat_disk_free_bytes{job="cleat", instance="a"}', values: '150x60'}
-      - {series: 'cleat_disk_reserve_bytes{job="cleat", instance="a"}', values: '100x60'}
-      - {series: 'etcd_mvcc_db_total_size_in_bytes{job="cleat", instance="a"}', values: '95x60'}
-      - {series: 'etcd_server_quota_backend_bytes{job="cleat", instance="a"}', values: '100x60'}
+      - {series: 'cleat_findings{job="cleat", instance="a", code="disk-low", severity="warning"}', values: '1x60'}
+      - {series: 'cleat_findings{job="cleat", instance="a", code="quota-low", severity="warning"}', values: '1x60'}
       - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="cleat", instance="a", le="0.5"}', values: '0+1x60'}
       - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="cleat", instance="a", le="1"}', values: '0+100x60'}
       - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="cleat", instance="a", le="+Inf"}', values: '0+100x60'}
@@ -350,6 +345,7 @@ tests:
       - {series: 'etcd_server_request_duration_seconds_bucket{job="cleat", instance="a", type="Lock", success="true", le="2.048"}', values: '0+1x60'}
       - {series: 'etcd_server_request_duration_seconds_bucket{job="cleat", instance="a", type="Lock", success="true", le="+Inf"}', values: '0+100x60'}
       - {series: 'cleat_pki_certificate_expiry_timestamp_seconds{job="cleat", instance="a", kind="member"}', values: '86400x100'}
+      - {series: 'cleat_pki_certificate_start_timestamp_seconds{job="cleat", instance="a", kind="member"}', values: '-2505600x100'}
       - {series: 'os_fd_used{job="cleat", instance="a"}', values: '900x60'}
       - {series: 'cleat_backup_failing{job="cleat", instance="a"}', values: '1x60'}
       - {series: 'os_fd_limit{job="cleat", instance="a"}', values: '1024x60'}
@@ -388,7 +384,7 @@ tests:
         alertname: CleatDiskLow
         exp_alerts:
           - exp_labels: {job: cleat, instance: a, severity: warning}
-            exp_annotations: {summary: "Free disk space of cleat member a is low: 150B.", description: "Writes are refused when it falls below the reserve (reserve-bytes).", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatdisklow"}
+            exp_annotations: {summary: "Free disk space of cleat member a is low.", description: "Writes are refused when it falls below the reserve (reserve-bytes).", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatdisklow"}
       - eval_time: 50m
         alertname: CleatQuotaLow
         exp_alerts:
@@ -463,6 +459,22 @@ tests:
       - {series: 'etcd_network_known_peers{job="cleat", instance="b", Remote="c"}', values: '1x40'}
     alert_rule_test:
       - {eval_time: 30m, alertname: CleatMemberNotScraped, exp_alerts: []}
+  - name: one member exports findings, and another does not
+    interval: 1m
+    input_series:
+      - {series: 'etcd_server_has_leader{job="cleat", instance="a"}', values: '1x40'}
+      - {series: 'etcd_server_has_leader{job="cleat", instance="b"}', values: '1x40'}
+      - {series: 'cleat_findings{job="cleat", instance="a", code="disk-low", severity="warning"}', values: '0x40'}
+    alert_rule_test:
+      - {eval_time: 29m, alertname: CleatFindingsMissing, exp_alerts: []}
+      - eval_time: 31m
+        alertname: CleatFindingsMissing
+        exp_alerts:
+          - exp_labels: {job: cleat, instance: b, severity: warning}
+            exp_annotations:
+              summary: "cleat member b exports no findings: the alerts that use them cannot fire for it."
+              description: "Upgrade the member to the version of these rules, or stop dropping the metric cleat_findings."
+              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatfindingsmissing"
   - name: all targets vanish
     interval: 1m
     input_series:
@@ -616,14 +628,13 @@ tests:
               runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatmemberunreachable"
       - {eval_time: 10m, alertname: CleatQuorumAtRisk, exp_alerts: []}
       - {eval_time: 30m, alertname: CleatMemberUnreachable, exp_alerts: []}
-  - name: certificates of two days that are new, overdue, and of an older version; one of a year that expires with the CA
+  - name: certificates of two days that are new and overdue; one of a year that expires with the CA
     interval: 1m
     input_series:
       - {series: 'cleat_pki_certificate_start_timestamp_seconds{job="cleat", instance="new", kind="member"}', values: '0x40'}
       - {series: 'cleat_pki_certificate_expiry_timestamp_seconds{job="cleat", instance="new", kind="member"}', values: '172800x40'}
       - {series: 'cleat_pki_certificate_start_timestamp_seconds{job="cleat", instance="overdue", kind="member"}', values: '-151200x40'}
       - {series: 'cleat_pki_certificate_expiry_timestamp_seconds{job="cleat", instance="overdue", kind="member"}', values: '22200x40'}
-      - {series: 'cleat_pki_certificate_expiry_timestamp_seconds{job="cleat", instance="older", kind="member"}', values: '87000x40'}
       - {series: 'cleat_pki_certificate_start_timestamp_seconds{job="cleat", instance="capped", kind="member"}', values: '-25488000x40'}
       - {series: 'cleat_pki_certificate_expiry_timestamp_seconds{job="cleat", instance="capped", kind="member"}', values: '6048000x40'}
       - {series: 'cleat_pki_certificate_expiry_timestamp_seconds{job="cleat", instance="capped", kind="intermediate"}', values: '6048000x40'}
@@ -634,11 +645,6 @@ tests:
           - exp_labels: {job: cleat, instance: overdue, kind: member, severity: critical}
             exp_annotations:
               summary: "The member certificate of cleat member overdue expires in 6h 0m 0s and was not renewed."
-              description: "A member renews its own certificate, which needs a quorum; its log has the reason. An administrator must replace the CA; cleatctl status says how."
-              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatcertificateexpires"
-          - exp_labels: {job: cleat, instance: older, kind: member, severity: critical}
-            exp_annotations:
-              summary: "The member certificate of cleat member older expires in 1d 0h 0m 0s and was not renewed."
               description: "A member renews its own certificate, which needs a quorum; its log has the reason. An administrator must replace the CA; cleatctl status says how."
               runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatcertificateexpires"
       - {eval_time: 10m, alertname: CleatCertificateNotYetValid, exp_alerts: []}
@@ -659,8 +665,8 @@ tests:
   - name: one scrub recovers, and another does not
     interval: 1m
     input_series:
-      - {series: 'cleat_scrub_failing{job="cleat", instance="a"}', values: '1x40'}
-      - {series: 'cleat_scrub_failing{job="cleat", instance="b"}', values: '1x19 0x20'}
+      - {series: 'cleat_findings{job="cleat", instance="a", code="scrub-failing", severity="warning"}', values: '1x40'}
+      - {series: 'cleat_findings{job="cleat", instance="b", code="scrub-failing", severity="warning"}', values: '1x19 0x20'}
     alert_rule_test:
       - eval_time: 35m
         alertname: CleatScrubFailing

@@ -16,10 +16,7 @@
 //
 //	<member> "/" <ring> "/" <sequence modulo the ring's size>  ->  Event, in JSON
 //
-// Package pki creates the events and provides its ledger; admin/server shows them.
-//
-// This is an implementation package. The supported Go API is client, cleattest
-// and the protocols.
+// Package pki creates the events and provides its ledger; daemon/adminserver shows them.
 package audit
 
 import (

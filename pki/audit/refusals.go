@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cleatd/cleat/internal/handshake"
+	"github.com/cleatd/cleat/internal/tlsconn"
 )
 
 // Unauthenticated clients can cause any number of refusals, so in each interval, for each
@@ -75,7 +75,7 @@ func (l *Log) Deny(ctx context.Context, d Denial) {
 	})
 	var advice []slog.Attr
 	if d.Message == "" {
-		advice = append(advice, slog.String("advice", handshake.Diagnose(d.Listener, d.Reason, d.Err).Advice))
+		advice = append(advice, slog.String("advice", tlsconn.DiagnoseHandshake(d.Listener, d.Reason, d.Err).Advice))
 	}
 	l.print(ctx, e, advice...)
 	if n == 1 && !d.LogOnly {

@@ -14,9 +14,9 @@ import (
 
 	"github.com/smallstep/certificates/acme"
 
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/pki/internal/ledger"
-	"github.com/cleatd/cleat/pki/internal/profile"
 )
 
 // An order is one record with its authorizations and challenges. It is created by
@@ -179,7 +179,7 @@ func (t *acmeDatabase) recentOrders(ctx context.Context, account string) ([]stri
 			r, _, _ := t.readOrder(ctx, id) // an order that cannot be read does not count
 			expires = r.Expires
 		}
-		if left := time.Until(expires); left > 0 && left <= orderTTL+profile.MaxClockDifference {
+		if left := time.Until(expires); left > 0 && left <= orderTTL+certificate.MaxClockDifference {
 			ids = append(ids, id)
 		}
 	}

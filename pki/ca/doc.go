@@ -17,7 +17,4 @@
 //
 // Package daemon opens the listener and sets the names that ACME may use; pki issues
 // the certificates and provides its ledger.
-//
-// This is an implementation package. The supported Go API is client, cleattest
-// and the protocols.
 package ca

@@ -13,9 +13,9 @@ import (
 
 	"golang.org/x/crypto/acme"
 
-	"github.com/cleatd/cleat/internal/testsupport/testca"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/pki/internal/ledger"
+	"github.com/cleatd/cleat/test/support/testca"
 )
 
 // switchCA makes the new generation of a rotation issue, as the leader would, by swapping

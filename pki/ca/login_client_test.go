@@ -18,8 +18,8 @@ import (
 
 	"github.com/cleatd/cleat/client"
 	"github.com/cleatd/cleat/internal/reason"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/pki"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // in logs in and returns the bundle.

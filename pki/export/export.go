@@ -10,9 +10,6 @@
 //
 // cleatctl writes such files; cleatctl and cleatd read them. Package pki parses the
 // decrypted text.
-//
-// This is an implementation package. The supported Go API is client, cleattest
-// and the protocols.
 package export
 
 import (
@@ -25,7 +22,7 @@ import (
 	"filippo.io/age"
 	"filippo.io/age/armor"
 
-	"github.com/cleatd/cleat/internal/pemtext"
+	"github.com/cleatd/cleat/internal/usertext"
 )
 
 const (
@@ -58,9 +55,15 @@ func Is(file []byte) bool {
 
 const binaryHeader = "age-encryption.org/"
 
-// armored returns the text of an armored file, which an editor may have saved in
-// another form.
-func armored(file []byte) []byte { return bytes.TrimSpace(pemtext.Normalize(file)) }
+// armored returns the text of an armored file without the white space around its lines. People
+// keep it in password managers and paste it from terminals, and age's reader accepts no such space.
+func armored(file []byte) []byte {
+	lines := bytes.FieldsFunc(usertext.Decode(file), func(r rune) bool { return r == '\n' || r == '\r' })
+	for i, line := range lines {
+		lines[i] = bytes.TrimSpace(line)
+	}
+	return bytes.TrimSpace(bytes.Join(lines, []byte("\n")))
+}
 
 // Encrypt returns the text in encrypted form. The error is ErrWeak if the passphrase
 // is too short.

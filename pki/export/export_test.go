@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cleatd/cleat/internal/testsupport/unraced"
+	"github.com/cleatd/cleat/test/support/unraced"
 )
 
 const (
@@ -136,4 +136,17 @@ func FuzzDecrypt(f *testing.F) {
 			t.Fatalf("unexpected error %v", err)
 		}
 	})
+}
+
+func TestDecrypt_IgnoresSpaceAroundTheLines(t *testing.T) {
+	file, err := encrypt([]byte(text), passphrase, cheap)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, lineEnd := range []string{"  \n", "\n    ", "\r", "\r\n"} {
+		pasted := bytes.ReplaceAll(file, []byte("\n"), []byte(lineEnd))
+		if got, err := Decrypt(pasted, passphrase); err != nil || string(got) != text {
+			t.Errorf("with %q: %q, %v", lineEnd, got, err)
+		}
+	}
 }

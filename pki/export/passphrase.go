@@ -69,6 +69,9 @@ func firstLine(file string) (line, exact string, err error) {
 		return "", "", fmt.Errorf("%w: %w", ErrAsk, err)
 	}
 	defer clear(text)
+	if len(text) >= 2 && (text[0] == 0) != (text[1] == 0) { // nobody could type the resulting passphrase
+		return "", "", fmt.Errorf("%w: %s is in UTF-16 without a byte order mark: save it in UTF-8", ErrAsk, file)
+	}
 	exact, _, _ = strings.Cut(string(text), "\n")
 	exact = strings.TrimSuffix(exact, "\r")
 	line, _, _ = strings.Cut(string(usertext.Decode(text)), "\n")

@@ -29,6 +29,9 @@ func TestPassphrase_HoweverTheFileWasSaved(t *testing.T) {
 	if _, err := Passphrase(saved(t, "pass", "\ufeff\r\n"), "", false); !errors.Is(err, ErrAsk) {
 		t.Errorf("an empty line: %v", err)
 	}
+	if _, err := Passphrase(saved(t, "pass", utf16[2:]), "", false); !errors.Is(err, ErrAsk) {
+		t.Errorf("UTF-16 without a byte order mark: %v", err)
+	}
 }
 
 // Older versions took the byte-order mark of the file for a part of the passphrase.

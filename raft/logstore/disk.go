@@ -11,8 +11,8 @@ import (
 	"github.com/hashicorp/raft-wal/fs"
 	"github.com/hashicorp/raft-wal/types"
 
-	"github.com/cleatd/cleat/internal/diskspace"
 	"github.com/cleatd/cleat/internal/durable"
+	"github.com/cleatd/cleat/internal/filesystem"
 )
 
 // Disk is the file system under the files of package raft. A simulation replaces
@@ -54,7 +54,7 @@ var _ Disk = (*OS)(nil)
 // last free space to start, and to apply deletes.
 func (o *OS) Create(dir, name string, size uint64) (types.WritableFile, error) {
 	allocate := size
-	if free, _, err := diskspace.Measure(dir); err == nil && uint64(free) < 2*size {
+	if free, _, err := filesystem.Space(dir); err == nil && uint64(free) < 2*size {
 		allocate = 0
 	}
 	f, err := o.FS.Create(dir, name, allocate)

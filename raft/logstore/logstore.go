@@ -11,9 +11,6 @@
 // beside each correction. A corrupt file is refused and left as it is (segment.go,
 // boltfile.go). Package raft/internal/storage adds the checksums of entries, and stops
 // the member after a failed write.
-//
-// This is an implementation package. The supported Go API is client, cleattest
-// and the protocols.
 package logstore
 
 import (

@@ -16,19 +16,19 @@ import (
 	"github.com/hashicorp/go-msgpack/v2/codec"
 	hraft "github.com/hashicorp/raft"
 
-	"github.com/cleatd/cleat/internal/ondisk"
+	"github.com/cleatd/cleat/internal/filesystem"
 )
 
 // pageCheck reads a bolt file of a size.
 type pageCheck = func(file io.ReaderAt, size int64, pageSize int) error
 
 // LiveFiles returns the bolt file. verify checks an entry; it is nil for term and vote.
-func (s *boltStore) LiveFiles(verify func(index uint64, l *hraft.Log) error) []ondisk.File {
+func (s *boltStore) LiveFiles(verify func(index uint64, l *hraft.Log) error) []filesystem.DiskFile {
 	f := s.file
 	if verify == nil {
-		return []ondisk.File{{Path: f.path, Verify: f.scrubSmall}}
+		return []filesystem.DiskFile{{Path: f.path, Verify: f.scrubSmall}}
 	}
-	return []ondisk.File{{Path: f.path, Verify: func(t ondisk.Throttle) error {
+	return []filesystem.DiskFile{{Path: f.path, Verify: func(t filesystem.Throttle) error {
 		if err := f.scrub(t, f.compareChecksum, f.compareChecksum); err != nil {
 			return err
 		}
@@ -44,16 +44,16 @@ func (s *boltStore) LiveFiles(verify func(index uint64, l *hraft.Log) error) []o
 }
 
 // scrubSmall checks a file whose checksum covers all its content.
-func (f *boltFile) scrubSmall(t ondisk.Throttle) error {
+func (f *boltFile) scrubSmall(t filesystem.Throttle) error {
 	return cmp.Or(f.scrub(t, checkPages, checkPages), f.scrub(t, f.compareChecksum, f.compareChecksum))
 }
 
 // scrub runs check beside the commits. They reuse pages, so a mismatch proves nothing:
 // confirm decides then, under the lock. It must read only a few pages.
-func (f *boltFile) scrub(throttle ondisk.Throttle, check, confirm pageCheck) error {
-	run := func(t ondisk.Throttle, use pageCheck) error {
+func (f *boltFile) scrub(throttle filesystem.Throttle, check, confirm pageCheck) error {
+	run := func(t filesystem.Throttle, use pageCheck) error {
 		return f.read(func(file io.ReaderAt, size int64, pageSize int) error {
-			return ondisk.Read(file, t, func(r io.ReaderAt) error { return use(r, size, pageSize) })
+			return filesystem.ReadFromDisk(file, t, func(r io.ReaderAt) error { return use(r, size, pageSize) })
 		})
 	}
 	if err := run(throttle, check); err == nil || errors.As(err, new(syscall.Errno)) {

@@ -18,17 +18,17 @@ import (
 	"github.com/hashicorp/raft-wal/segment"
 	"github.com/hashicorp/raft-wal/types"
 
-	"github.com/cleatd/cleat/internal/ondisk"
+	"github.com/cleatd/cleat/internal/filesystem"
 )
 
 // LiveFiles returns the segments and their list.
-func (w *walStore) LiveFiles(func(uint64, *hraft.Log) error) (files []ondisk.File) {
+func (w *walStore) LiveFiles(func(uint64, *hraft.Log) error) (files []filesystem.DiskFile) {
 	for _, f := range w.live.Range {
-		files = append(files, f.(ondisk.File))
+		files = append(files, f.(filesystem.DiskFile))
 	}
-	slices.SortFunc(files, func(a, b ondisk.File) int { return strings.Compare(a.Path, b.Path) })
+	slices.SortFunc(files, func(a, b filesystem.DiskFile) int { return strings.Compare(a.Path, b.Path) })
 	if meta, ok := w.meta.(*boltMeta); ok {
-		files = append(files, ondisk.File{Path: meta.file.path, Verify: meta.file.scrubSmall})
+		files = append(files, filesystem.DiskFile{Path: meta.file.path, Verify: meta.file.scrubSmall})
 	}
 	return files
 }
@@ -36,12 +36,13 @@ func (w *walStore) LiveFiles(func(uint64, *hraft.Log) error) (files []ondisk.Fil
 // addLive makes a segment live until Delete. last returns its last fsynced entry.
 func (s segmentFiles) addLive(info types.SegmentInfo, last func() uint64) {
 	name := segment.FileName(info)
-	s.live.Store(info.ID, ondisk.File{Path: filepath.Join(s.path, name), Verify: func(t ondisk.Throttle) error {
+	path := filepath.Join(s.path, name)
+	s.live.Store(info.ID, filesystem.DiskFile{Path: path, Verify: func(t filesystem.Throttle) error {
 		f, err := s.disk.OpenReader(s.path, name)
 		if err != nil {
 			return err
 		}
-		return errors.Join(ondisk.Read(f, t, func(r io.ReaderAt) error { return verifyBatches(r, info, last()) }), f.Close())
+		return errors.Join(filesystem.ReadFromDisk(f, t, func(r io.ReaderAt) error { return verifyBatches(r, info, last()) }), f.Close())
 	}})
 }
 

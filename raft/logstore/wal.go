@@ -25,7 +25,7 @@ type walStore struct {
 	*wal.WAL
 	meta     types.MetaStore
 	rotation *rotation
-	live     sync.Map // of segments, from ID to ondisk.File
+	live     sync.Map // of segments, from ID to filesystem.DiskFile
 
 	closing sync.RWMutex // held by Close, and shared by all others: raft-wal may panic when it is used meanwhile
 }

@@ -20,8 +20,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/pki"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 func TestCertificateClients_StepLegoAndCertbot(t *testing.T) {

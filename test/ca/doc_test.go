@@ -19,7 +19,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/cleatd/cleat/internal/testsupport/isolate"
+	"github.com/cleatd/cleat/test/support/isolate"
 )
 
 // acmeNames are the host names in ACME requests, with their addresses.

@@ -21,7 +21,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/cleatd/cleat/internal/testsupport/testcluster"
+	"github.com/cleatd/cleat/test/support/testcluster"
 )
 
 const (

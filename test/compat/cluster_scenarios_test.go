@@ -16,8 +16,8 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/cleatd/cleat/api/recipe"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/daemon/api/recipe"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // allMembers has a client for each member of a cluster, the leader first. The

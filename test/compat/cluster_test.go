@@ -21,8 +21,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/cleatd/cleat/internal/testsupport/testcluster"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testcluster"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // cluster is several members of one program. Only the test's own goroutine uses it.
@@ -261,7 +261,7 @@ func startEtcdCluster(t testing.TB, clients endpoint, flags ...string) *cluster 
 	c := &cluster{TB: t, name: etcdPlaintext.name, clients: clients, flags: flags, addMember: addEtcd}
 	var peers, all []string
 	for i := range clusterSize {
-		peers = append(peers, "http://"+freeAddress(t))
+		peers = append(peers, "http://"+testprocess.FreeAddress(t))
 		all = append(all, fmt.Sprintf("m%d=%s", i, peers[i]))
 	}
 	var started []*member
@@ -278,7 +278,7 @@ func startEtcdCluster(t testing.TB, clients endpoint, flags ...string) *cluster 
 func (c *cluster) startEtcd(name, peer, all, state string) *member {
 	c.Helper()
 	clients := c.clients
-	clients.address = freeAddress(c.TB)
+	clients.address = testprocess.FreeAddress(c.TB)
 	process := startEtcdProcess(c.TB, slices.Concat([]string{
 		"--name=" + name, "--data-dir", filepath.Join(c.TempDir(), name), "--log-level=panic", "--unsafe-no-fsync",
 		"--listen-client-urls=" + clients.url(), "--advertise-client-urls=" + clients.url(),
@@ -290,7 +290,7 @@ func (c *cluster) startEtcd(name, peer, all, state string) *member {
 // addEtcd adds a member to an etcd cluster and starts it.
 func addEtcd(c *cluster, learner bool) *member {
 	c.Helper()
-	name, peer := fmt.Sprint("m", len(c.members)), "http://"+freeAddress(c.TB)
+	name, peer := fmt.Sprint("m", len(c.members)), "http://"+testprocess.FreeAddress(c.TB)
 	var r *pb.MemberAddResponse
 	// etcd refuses it until all members have been connected for five seconds.
 	testprocess.Eventually(c.TB, "etcd adds a member", func() (err error) {

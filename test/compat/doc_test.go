@@ -17,7 +17,7 @@
 // a follower.
 //
 // The tests of keys, leases and watches are part of make test, and must need only the
-// programs from make build and make peers. The others are part of make test-all, and may
+// programs from make build and make peers. The others are part of make ci, and may
 // use the tools from make setup. One test runs with
 //
 //	go test -tags integration ./test/compat -run TestTxnNested

@@ -14,8 +14,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/cleatd/cleat/api/recipe"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/daemon/api/recipe"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // Learners of etcd and cleat differ in what they serve, but not in when they can be

@@ -18,8 +18,8 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/cleatd/cleat/api/recipe"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/daemon/api/recipe"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // minority is a member without the other two. Its requests run at the same time,

@@ -17,7 +17,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/cleatd/cleat/api/recipe"
+	"github.com/cleatd/cleat/daemon/api/recipe"
 )
 
 // A small number of keys and leases makes operations affect each other. With more

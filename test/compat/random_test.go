@@ -19,8 +19,8 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/cleatd/cleat/api/recipe"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/daemon/api/recipe"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // The number of operations between two comparisons of the whole state, and of the

@@ -16,7 +16,7 @@ import (
 	"go.etcd.io/etcd/client/v3/concurrency"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/cleatd/cleat/api/recipe"
+	"github.com/cleatd/cleat/daemon/api/recipe"
 )
 
 // sendRecipe sends a lock or election request.

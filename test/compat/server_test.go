@@ -23,8 +23,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cleatd/cleat/internal/testsupport/testcluster"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testcluster"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // timeout limits each request. Only a loaded machine needs that long.
@@ -66,19 +66,19 @@ var (
 
 func startEtcd(t testing.TB, flags ...string) endpoint {
 	t.Helper()
-	return startEtcdAt(t, endpoint{address: freeAddress(t)}, flags...)
+	return startEtcdAt(t, endpoint{address: testprocess.FreeAddress(t)}, flags...)
 }
 
 func startEtcdTLS(t testing.TB, flags ...string) endpoint {
 	t.Helper()
 	tlsFlags, clients := etcdCertificates(t)
-	clients.address = freeAddress(t)
+	clients.address = testprocess.FreeAddress(t)
 	return startEtcdAt(t, clients, append(tlsFlags, flags...)...)
 }
 
 func startEtcdAt(t testing.TB, clients endpoint, flags ...string) endpoint {
 	t.Helper()
-	peer := "http://" + freeAddress(t)
+	peer := "http://" + testprocess.FreeAddress(t)
 	startEtcdProcess(t, append([]string{
 		"--data-dir=" + t.TempDir(), "--log-level=panic", "--unsafe-no-fsync", // a power failure is not tested
 		"--listen-client-urls=" + clients.url(), "--advertise-client-urls=" + clients.url(),
@@ -96,13 +96,6 @@ func (e endpoint) url() string {
 		return "https://" + e.address
 	}
 	return "http://" + e.address
-}
-
-// freeAddress returns an address for etcd, which does not tell the port that it
-// chose itself. The tests of test/session run at the same time with other ports.
-func freeAddress(t testing.TB) string {
-	t.Helper()
-	return testprocess.FreeAddress(t, 10_000)
 }
 
 // closedAddresses are those that closedURL has returned, by number.

@@ -16,6 +16,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	etcdclient "go.etcd.io/etcd/client/v3"
 
+	"github.com/cleatd/cleat/ctl/plan"
 	"github.com/cleatd/cleat/ctl/undo"
 )
 
@@ -186,7 +187,7 @@ func TestUndo_NeverOverwritesANewLease(t *testing.T) {
 			if v.name != etcdPlaintext.name && fmt.Sprint(changed) != "[k]" { // etcd lists keys without their leases
 				t.Errorf("%q have changed: %v", changed, err)
 			}
-			if _, err := u.Apply(t.Context(), d, undo.DefaultMaxOps, true); !errors.As(err, new(*undo.ConflictError)) {
+			if _, err := u.Apply(t.Context(), d, undo.DefaultMaxOps, true); !errors.As(err, new(*plan.ConflictError)) {
 				t.Errorf("a forced undo: %v", err)
 			}
 		})
@@ -232,7 +233,7 @@ func TestUndo_StopsAtChangesByOthers(t *testing.T) {
 				t.Errorf("%q have changed: %v", changed, err)
 			}
 			done, err := u.Apply(ctx, d, undo.DefaultMaxOps, false)
-			conflict := new(undo.ConflictError)
+			conflict := new(plan.ConflictError)
 			if !errors.As(err, &conflict) || fmt.Sprint(conflict.Keys) != "[k50]" || done.Keys == 0 || done.Keys > 51 {
 				t.Errorf("put back %d keys, then %v", done.Keys, err)
 			}

@@ -28,7 +28,7 @@ import (
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
 
-	"github.com/cleatd/cleat/internal/testsupport/s3server"
+	"github.com/cleatd/cleat/test/support/s3server"
 )
 
 // Parts of the names of a chain's objects.

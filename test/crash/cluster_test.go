@@ -14,8 +14,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
-	"github.com/cleatd/cleat/internal/testsupport/testcluster"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testcluster"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // cluster is three members that keep their addresses across restarts.
@@ -34,9 +34,6 @@ type dialConfig struct {
 	tls       *tls.Config // nil for Unix sockets
 }
 
-// firstPort begins the members' ports. While a member is down, no connection gets them.
-const firstPort = 3_000
-
 func startCluster(t *testing.T) *cluster {
 	t.Helper()
 	return startVersions(t, [3]string{})
@@ -53,8 +50,8 @@ func startWith(t *testing.T, programs [3]string, flags []string, prepare func(*c
 	t.Helper()
 	c := &cluster{t: t}
 	for i, program := range programs {
-		peer, client := testprocess.FreeAddress(t, firstPort), testprocess.FreeAddress(t, firstPort)
-		c.metrics[i] = testprocess.FreeAddress(t, firstPort)
+		peer, client := testprocess.FreeAddress(t), testprocess.FreeAddress(t)
+		c.metrics[i] = testprocess.FreeAddress(t)
 		own := testcluster.Joinable(fmt.Sprint("--name=m", i+1), "--listen-peer="+peer, "--listen-client="+client)
 		m := newMember(t, slices.Concat(own, flags, []string{"--listen-metrics=" + c.metrics[i]})...)
 		m.Cleatd = program

@@ -11,8 +11,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cleatd/cleat/internal/testsupport/testcluster"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testcluster"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // TestCopiedMember_EndsWhileWritesGoOn starts a copy of a running member's data

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cleatd/cleat/internal/testsupport/testcluster"
+	"github.com/cleatd/cleat/test/support/testcluster"
 )
 
 var failovers = flag.Int("failovers", 3, "how often to kill the leader of three members under load")

@@ -22,7 +22,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/cleatd/cleat/internal/testsupport/testcluster"
+	"github.com/cleatd/cleat/test/support/testcluster"
 )
 
 // TestFsync_PrecedesEveryResponse counts the fsyncs of the log with strace: one

@@ -16,7 +16,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/cleatd/cleat/internal/testsupport/testcluster"
+	"github.com/cleatd/cleat/test/support/testcluster"
 )
 
 // TestFullDisk_StopsTheMemberUntilThereIsSpace fills a small disk under a

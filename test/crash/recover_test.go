@@ -18,7 +18,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/cleatd/cleat/internal/testsupport/testcluster"
+	"github.com/cleatd/cleat/test/support/testcluster"
 )
 
 // TestRecover_RunningLeader kills two of three members for good. The survivor

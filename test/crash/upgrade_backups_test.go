@@ -15,8 +15,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/internal/testsupport/testage"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testage"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // A cluster of the last release keeps its backup through a rolling upgrade, in one range and with

@@ -16,9 +16,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cleatd/cleat/internal/testsupport/testnetwork"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
 	"github.com/cleatd/cleat/test/history"
+	"github.com/cleatd/cleat/test/support/testnetwork"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // cluster is the members of one cluster, with their network.

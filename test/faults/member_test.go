@@ -23,7 +23,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/cleatd/cleat/internal/testsupport/testnetwork"
+	"github.com/cleatd/cleat/test/support/testnetwork"
 )
 
 // member is one position in the cluster: a network namespace, a disk, a clock,

@@ -17,7 +17,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/cleatd/cleat/internal/testsupport/testnetwork"
+	"github.com/cleatd/cleat/test/support/testnetwork"
 )
 
 // nemesis is a kind of fault.

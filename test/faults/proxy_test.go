@@ -19,9 +19,9 @@ import (
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/cleatd/cleat/agent/proxy"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/daemon/agent/proxy"
 	"github.com/cleatd/cleat/test/history"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // Clients of a proxy get the responses that they would get from the members: no

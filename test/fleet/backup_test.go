@@ -20,8 +20,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/internal/testsupport/testage"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testage"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 func TestBackups_RestoreWhatStatusPromised(t *testing.T) { runSequences(t, 4, drawBackups, runBackups) }

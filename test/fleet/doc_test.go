@@ -120,8 +120,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cleatd/cleat/internal/testsupport/isolate"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/isolate"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 var (

@@ -15,7 +15,7 @@ import (
 	"sync"
 	"syscall"
 
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // actions has the function of each event. Its parameters are the event's arguments.

@@ -19,7 +19,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 func TestFleet_KeepsItsWritesAndReportsASecondCluster(t *testing.T) { runSequences(t, 6, draw, run) }

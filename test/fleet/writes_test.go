@@ -14,7 +14,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // holder is a directory that holds a write.

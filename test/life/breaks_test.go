@@ -13,8 +13,8 @@ import (
 	"strconv"
 	"testing"
 
-	"github.com/cleatd/cleat/internal/testsupport/testca"
-	"github.com/cleatd/cleat/internal/testsupport/testkube"
+	"github.com/cleatd/cleat/test/support/testca"
+	"github.com/cleatd/cleat/test/support/testkube"
 	"github.com/cleatd/cleat/test/witness"
 )
 

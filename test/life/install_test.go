@@ -10,8 +10,8 @@ import (
 	"os"
 	"time"
 
-	"github.com/cleatd/cleat/internal/testsupport/testage"
-	"github.com/cleatd/cleat/internal/testsupport/testca"
+	"github.com/cleatd/cleat/test/support/testage"
+	"github.com/cleatd/cleat/test/support/testca"
 )
 
 var oneYear = testca.Valid(-time.Hour, 365*24*time.Hour)

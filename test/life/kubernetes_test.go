@@ -14,8 +14,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cleatd/cleat/internal/testsupport/testkube"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testkube"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 const (

@@ -19,7 +19,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cleatd/cleat/internal/testsupport/testca"
+	"github.com/cleatd/cleat/test/support/testca"
 )
 
 var (

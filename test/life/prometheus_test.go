@@ -16,7 +16,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // speedup divides the delays and the ranges of the shipped rules, so that "for: 3m" takes six

@@ -16,7 +16,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // restartDelay is RestartSec of cleatd.service.

@@ -15,9 +15,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cleatd/cleat/internal/testsupport/testca"
-	"github.com/cleatd/cleat/internal/testsupport/testkube"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testca"
+	"github.com/cleatd/cleat/test/support/testkube"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // database is a primary and a replica under Patroni, and a session that writes to the primary.

@@ -28,10 +28,10 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
-	"github.com/cleatd/cleat/internal/testsupport/testca"
-	"github.com/cleatd/cleat/internal/testsupport/testcluster"
-	"github.com/cleatd/cleat/internal/testsupport/testnetwork"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testca"
+	"github.com/cleatd/cleat/test/support/testcluster"
+	"github.com/cleatd/cleat/test/support/testnetwork"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // store is three members of cleat or of etcd, with default settings and mutual TLS. Each has a network

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/daemon/command"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // endings are command lines for each exit code: 0 done, 1 failed, 2 misused or,

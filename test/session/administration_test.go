@@ -18,9 +18,9 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/cleatd/cleat/internal/testsupport/testca"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
-	"github.com/cleatd/cleat/state"
+	"github.com/cleatd/cleat/internal/state"
+	"github.com/cleatd/cleat/test/support/testca"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 func TestAdministration_NeedsTheRoleRootWithoutAuthentication(t *testing.T) {

@@ -22,8 +22,8 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/cleatd/cleat/internal/testsupport/testcluster"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testcluster"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // startAgent starts a member, and an agent of its cluster with the user alice.
@@ -192,7 +192,7 @@ func TestAgent_ChoosesTheUserByPeerCredentials(t *testing.T) {
 func TestAgent_OutlivesARestartOfItsMember(t *testing.T) {
 	t.Parallel()
 	dir := testprocess.TempDir(t)
-	address := "--listen-client=" + freeAddress(t)
+	address := "--listen-client=" + testprocess.FreeAddress(t)
 	flags := []string{"--data-dir=" + dir + "/data", address}
 	m, agent := startAgent(t, flags...)
 	agent.must(t, "put k v")
@@ -263,7 +263,8 @@ func TestAgent_ServesRenderAndRegisterOverRestarts(t *testing.T) {
 	}
 	t.Parallel()
 	dir := testprocess.TempDir(t)
-	address, agentFlags := "--listen-client="+freeAddress(t), []string{"--data-dir=" + dir + "/agent", "--socket=" + dir + "/s"}
+	address := "--listen-client=" + testprocess.FreeAddress(t)
+	agentFlags := []string{"--data-dir=" + dir + "/agent", "--socket=" + dir + "/s"}
 	m, agent := startWithCA(t, "--data-dir="+dir+"/member", address), startWaiting(t, agentFlags...)
 	agent.must(t, m.createToken(t, "--client alice")+" --agent")
 	const uid = 61234

@@ -7,7 +7,7 @@ package session
 import (
 	"testing"
 
-	"github.com/cleatd/cleat/internal/testsupport/s3server"
+	"github.com/cleatd/cleat/test/support/s3server"
 )
 
 func TestBucket_WrongKeysFailInitAndVerifyAndLeaveTheStatusUnknown(t *testing.T) {

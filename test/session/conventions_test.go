@@ -16,7 +16,7 @@ import (
 	"testing"
 
 	"github.com/cleatd/cleat/ctl"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // onTerminal returns what a command prints to a terminal, with one space between words.

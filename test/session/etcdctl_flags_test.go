@@ -25,7 +25,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 var (
@@ -250,7 +250,7 @@ func TestEtcdctl_SameFailures(t *testing.T) {
 		ours.run(t, s)
 		theirs.run(t, s)
 	}
-	dead := freeAddress(t)
+	dead := testprocess.FreeAddress(t)
 	compare := func(kind string, all []invocation, alike func(ours, theirs int) bool) {
 		for _, s := range all {
 			s.line = strings.ReplaceAll(s.line, "DEAD", dead)

@@ -17,7 +17,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // authCommands manage users and roles in one output format. The name makes the users
@@ -260,7 +260,7 @@ func TestEtcdctl_SameMaintenanceOfOneServer(t *testing.T) {
 // Defrag continues with the other members when one is down.
 func TestDefrag_ContinuesPastADownMember(t *testing.T) {
 	t.Parallel()
-	endpoint, dead := startEtcd(t), freeAddress(t)
+	endpoint, dead := startEtcd(t), testprocess.FreeAddress(t)
 	command := exec.Command(program(t, cleatctl), "--endpoints="+dead+","+endpoint, "defrag", "--dial-timeout=500ms")
 	var stderr strings.Builder
 	command.Stderr = &stderr

@@ -15,7 +15,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // cli is cleatctl or etcdctl with the server that it uses.
@@ -99,7 +99,7 @@ func TestEtcdctl_ReadsTheSameFromCleatd(t *testing.T) {
 // revisions and terms are the same.
 func startTwinEtcds(t *testing.T) (first, second string) {
 	t.Helper()
-	origin, peer, closed := t.TempDir(), "http://"+freeAddress(t), "http://"+testprocess.ClosedAddress(t)
+	origin, peer, closed := t.TempDir(), "http://"+testprocess.FreeAddress(t), "http://"+testprocess.ClosedAddress(t)
 	start := func(dir string) (address string, process *testprocess.Process) {
 		return startEtcdIn(t, dir, "--advertise-client-urls="+closed, "--initial-advertise-peer-urls="+peer, "--initial-cluster=default="+peer, "--bcrypt-cost=4")
 	}

@@ -25,7 +25,7 @@ import (
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/follow"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // callFault stands in for a unary call, which it may make. The method has no service name.
@@ -116,7 +116,7 @@ func TestFollow_TakesOverWhileAnAddressIsDown(t *testing.T) {
 	t.Parallel()
 	address, _ := startEtcdIn(t, t.TempDir())
 	second := startCleatd(t)
-	from := "http://" + freeAddress(t) + ",http://" + address
+	from := "http://" + testprocess.FreeAddress(t) + ",http://" + address
 	second.followOnce(t, from)
 	awaitOutput(t, second.startFollow(t, from, "--take-over", "--fence"), "has taken over")
 }

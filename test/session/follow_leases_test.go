@@ -14,7 +14,10 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
 )
@@ -159,5 +162,138 @@ func TestTakeOver_ReadsLongLeasesAgainFromTheClosedSource(t *testing.T) {
 	}
 	if r, err := second.Client(t).TimeToLive(t.Context(), id); err != nil || r.TTL < 300 {
 		t.Errorf("the lease has %v, %v", r, err)
+	}
+}
+
+// The command has not run while the leases changed, so only the take-over can find that out.
+func TestTakeOver_SendsNoRequestForEachOfManyLeases(t *testing.T) {
+	t.Parallel()
+	for name, start := range map[string]func(t *testing.T) string{
+		"etcd":  func(t *testing.T) string { return startEtcd(t) },
+		"cleat": func(t *testing.T) string { return startCleatd(t).Endpoint() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			from, second := start(t), startCleatd(t)
+			leases := pb.NewLeaseClient(faultyClient(t, nil, from).ActiveConnection())
+			grantMany(t, leases)
+			second.followOnce(t, from)
+			const revoked, grantedAgain, added = 1, 2, manyLeases + 1
+			for _, id := range []int64{revoked, grantedAgain} {
+				_, err := leases.LeaseRevoke(t.Context(), &pb.LeaseRevokeRequest{ID: id})
+				must(t, err)
+			}
+			for _, id := range []int64{grantedAgain, added} {
+				_, err := leases.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: id, TTL: 6000})
+				must(t, err)
+			}
+			var requests atomic.Int64
+			source := editingClient(t, from, func(response any) {
+				if _, ok := response.(*pb.LeaseTimeToLiveResponse); ok {
+					requests.Add(1)
+				}
+			})
+			must(t, newFollower(t, source, faultyClient(t, nil, second.Endpoint())).TakeOver(t.Context(), true))
+			if n := requests.Load(); n > 10 {
+				t.Errorf("the take-over has asked for %d leases", n)
+			}
+			for id, ttl := range map[clientv3.LeaseID]int64{revoked: 0, grantedAgain: 6000, added: 6000, manyLeases: 600} {
+				r, err := second.Client(t).TimeToLive(t.Context(), id)
+				if err != nil || r.GrantedTTL != ttl || r.TTL < ttl-1 {
+					t.Errorf("lease %d is %+v, %v; want a TTL of %d", id, r, err, ttl)
+				}
+			}
+		})
+	}
+}
+
+func TestTakeOver_ReadsEachLeaseIfTheSnapshotFails(t *testing.T) {
+	t.Parallel()
+	first, second := startCleatd(t), startCleatd(t)
+	second.followOnce(t, first.Endpoint())
+	grantMany(t, pb.NewLeaseClient(first.Client(t).ActiveConnection()))
+	var refusals atomic.Int64
+	refuse := func(context.Context, *grpc.StreamDesc, *grpc.ClientConn, string, grpc.Streamer, ...grpc.CallOption) (grpc.ClientStream, error) {
+		refusals.Add(1)
+		return nil, status.Error(codes.ResourceExhausted, "the disk is full")
+	}
+	here, err := clientv3.New(clientv3.Config{Endpoints: []string{second.Endpoint()}, Logger: zap.NewNop(),
+		DialOptions: []grpc.DialOption{grpc.WithChainStreamInterceptor(refuse)}})
+	must(t, err)
+	defer here.Close()
+	must(t, newFollower(t, faultyClient(t, nil, first.Endpoint()), here).TakeOver(t.Context(), true))
+	if r, err := second.Client(t).Leases(t.Context()); err != nil || len(r.Leases) != manyLeases || refusals.Load() == 0 {
+		t.Errorf("after %d refused snapshots, leases are missing: %v", refusals.Load(), err)
+	}
+}
+
+const manyLeases = 2000
+
+// grantMany grants the leases 1 to manyLeases.
+func grantMany(t *testing.T, leases pb.LeaseClient) {
+	t.Helper()
+	var grants errgroup.Group
+	grants.SetLimit(100)
+	for i := range int64(manyLeases) {
+		grants.Go(func() error {
+			_, err := leases.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: 1 + i, TTL: 600})
+			return err
+		})
+	}
+	must(t, grants.Wait())
+}
+
+// The holder of a revoked lease could otherwise renew it here, although its lock is gone.
+func TestTakeOver_RemovesALeaseThatALaggingMemberLists(t *testing.T) {
+	t.Parallel()
+	first, second := startCleatd(t), startCleatd(t)
+	const revoked = 1
+	grantMany(t, pb.NewLeaseClient(first.Client(t).ActiveConnection()))
+	mustDo(t, first.Client(t), clientv3.OpPut("lock", "", clientv3.WithLease(revoked)))
+	second.followOnce(t, first.Endpoint())
+	_, err := first.Client(t).Revoke(t.Context(), revoked)
+	must(t, err)
+	var closed, caughtUp atomic.Bool
+	source := editingClient(t, first.Endpoint(), func(response any) {
+		switch r := response.(type) {
+		case *admin.FenceResponse:
+			closed.Store(r.Closed)
+		case *pb.LeaseLeasesResponse:
+			if caughtUp.Load() {
+				return
+			}
+			r.Leases = append(r.Leases, &pb.LeaseStatus{ID: revoked}) // so no earlier comparison removes it
+			if closed.Load() {
+				r.Header.Revision--
+				caughtUp.Store(true)
+			}
+		}
+	})
+	must(t, newFollower(t, source, faultyClient(t, nil, second.Endpoint())).TakeOver(t.Context(), true))
+	if r, err := second.Client(t).TimeToLive(t.Context(), revoked); err != nil || r.GrantedTTL != 0 {
+		t.Errorf("the revoked lease is %+v, %v", r, err)
+	}
+}
+
+// A database of small keys is small, but its snapshot takes long to compare.
+func TestTakeOver_LoadsNoSnapshotOfManyKeysForItsLeases(t *testing.T) {
+	t.Parallel()
+	first, second := startCleatd(t), startCleatd(t)
+	grantMany(t, pb.NewLeaseClient(first.Client(t).ActiveConnection()))
+	second.followOnce(t, first.Endpoint())
+	var requests atomic.Int64
+	source := editingClient(t, first.Endpoint(), func(response any) {
+		if _, ok := response.(*pb.LeaseTimeToLiveResponse); ok {
+			requests.Add(1)
+		}
+	})
+	here := editingClient(t, second.Endpoint(), func(response any) {
+		if r, ok := response.(*pb.RangeResponse); ok {
+			r.Count += 100 * manyLeases
+		}
+	})
+	must(t, newFollower(t, source, here).TakeOver(t.Context(), true))
+	if n := requests.Load(); n < manyLeases {
+		t.Errorf("the take-over has asked for only %d leases", n)
 	}
 }

@@ -12,15 +12,16 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // startEtcdWithPassword runs an etcd with TLS whose user root has the password pw.
 func startEtcdWithPassword(t *testing.T, p outsidePKI, flags ...string) (url string) {
-	address := freeAddress(t)
+	address := testprocess.FreeAddress(t)
 	url = "https://" + address
 	testprocess.Start(t, exec.Command(program(t, etcd), append([]string{
-		"--data-dir=" + t.TempDir(), "--log-level=panic", "--listen-peer-urls=http://" + freeAddress(t), "--bcrypt-cost=4",
+		"--data-dir=" + t.TempDir(), "--log-level=panic", "--bcrypt-cost=4",
+		"--listen-peer-urls=http://" + testprocess.FreeAddress(t),
 		"--listen-client-urls=" + url, "--advertise-client-urls=" + url, "--cert-file=" + p.server, "--key-file=" + p.server,
 	}, flags...)...))
 	source := connectTLS(t, p.tls(p.Client(t, "setup")), member{client: address})

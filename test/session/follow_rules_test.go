@@ -23,7 +23,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 func (m member) followCalls(t testing.TB) admin.FollowClient {
@@ -196,13 +196,7 @@ func TestFollow_CopiesRevocationsOfOutsideCertificates(t *testing.T) {
 	}
 
 	last := revoke(first, "last")
-	older := faultyClient(t, func(method string, _ any, call func() error) error {
-		if method == "Revocations" {
-			return status.Error(codes.Unimplemented, "unknown service")
-		}
-		return call()
-	}, from)
-	if err := newFollower(t, older, faultyClient(t, nil, second.Endpoint())).TakeOver(t.Context(), true); err != nil {
+	if err := newFollower(t, faultyClient(t, nil, from), faultyClient(t, nil, second.Endpoint())).TakeOver(t.Context(), true); err != nil {
 		t.Fatal(err)
 	}
 	last()

@@ -16,7 +16,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // follow starts cleatctl follow for an etcd and waits until it follows.
@@ -118,9 +118,9 @@ func startOldEtcd(t testing.TB) (address string, source store) {
 	if _, err := os.Stat(filepath.Join("..", "..", debianEtcd)); errors.Is(err, fs.ErrNotExist) {
 		t.Skip("Debian's etcd is missing: make setup")
 	}
-	address = freeAddress(t)
+	address = testprocess.FreeAddress(t)
 	source = store{t, []string{"--endpoints=" + address}, testprocess.Start(t, exec.Command(program(t, debianEtcd),
-		"--data-dir="+t.TempDir(), "--listen-peer-urls=http://"+freeAddress(t),
+		"--data-dir="+t.TempDir(), "--listen-peer-urls=http://"+testprocess.FreeAddress(t),
 		"--listen-client-urls=http://"+address, "--advertise-client-urls=http://"+address))}
 	testprocess.Eventually(t, "etcd answers", func() error {
 		out, err := exec.Command(program(t, debianCtl), "--endpoints="+address, "endpoint", "health").CombinedOutput()

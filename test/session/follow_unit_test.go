@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/client"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // A reboot or configuration management starts a unit that has failed.

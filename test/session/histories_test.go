@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cleatd/cleat/backup/archive"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/internal/backup/archive"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 func TestStatus_ReportsAForeignWriterButNoFormerCluster(t *testing.T) {

@@ -19,7 +19,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // ctlTLS runs a command over mutual TLS, with the flags that member.issue returned.
@@ -143,11 +143,12 @@ func TestHistory_TakesTheRevisionFromTheNameOfABackup(t *testing.T) {
 func TestTimes_AreInTheZoneOfTZ(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ tz, line, want string }{
-		{"UTC-2", "get k --at 2999-01-01T12:00Z", "2999-01-01 14:00:00 is in the future"},
-		{"CET-1CEST,M3.5.0,M10.5.0/3", "undo k --to 2025-10-26T02:30", "occurred twice"},
-		{"Europe/Berln", "history k --since 14:00", `TZ="Europe/Berln" is neither`},
-		{"Europe/Berln", "audit --since 14:00", `TZ="Europe/Berln" is neither`},
-		{"Europe/Berln", "get k --at 2999-01-01T12:00Z", "is in the future"},
+		{"Etc/GMT-2", "get k --at 2999-01-01T12:00Z", "2999-01-01 14:00:00 is in the future"},
+		{"Europe/Berlin", "undo k --to 2025-10-26T02:30", "occurred twice"},
+		{"UTC-2", "get k --at 14:00", `TZ="UTC-2", which is no zone`},
+		{"Europe/Berln", "history k --since 14:00", `TZ="Europe/Berln", which is no zone`},
+		{"Europe/Berln", "audit --since 14:00", `TZ="Europe/Berln", which is no zone`},
+		{"Europe/Berln", "get k --at 2999-01-01T12:00Z", "12:00:00 +0000 is in the future"},
 	} {
 		command := exec.Command(program(t, cleatctl), append([]string{"--socket=/nonexistent"}, strings.Fields(c.line)...)...)
 		command.Env = append(command.Environ(), "TZ="+c.tz)

@@ -14,8 +14,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cleatd/cleat/internal/testsupport/testcluster"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testcluster"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // checkHasNoCluster checks that the machine waits, and has written no identity.
@@ -31,7 +31,7 @@ func (m member) checkHasNoCluster(t *testing.T) {
 
 func TestWaiting_CommandsNameTheWaysForward(t *testing.T) {
 	t.Parallel()
-	address := freeAddress(t)
+	address := testprocess.FreeAddress(t)
 	m := startWaiting(t, append(joinable, "--listen-client="+address)...)
 	for _, line := range []string{
 		"get k", "get k --consistency=s", "put k v", "ls", "lock k -- true", "lease grant 10", "user list",

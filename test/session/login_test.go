@@ -21,7 +21,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/cleatd/cleat/client"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // remoteMachine is a user's machine without a member.

@@ -19,7 +19,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // notInAnOutage are the commands of jsonCommands that need no member, or need what an

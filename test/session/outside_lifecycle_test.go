@@ -12,8 +12,8 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/cleatd/cleat/internal/testsupport/testca"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testca"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // The restore has no cluster key, so it replaces the cluster CA, but not the outside one.

@@ -27,9 +27,8 @@ import (
 
 	"github.com/cleatd/cleat/client"
 	"github.com/cleatd/cleat/internal/certificate"
-	"github.com/cleatd/cleat/internal/pemtext"
-	"github.com/cleatd/cleat/internal/testsupport/testca"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testca"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // outsidePKI is a company's root, and the files with which members trust it.
@@ -179,7 +178,7 @@ func TestOutside_Refusals(t *testing.T) {
 	m := startWithCA(t, p.settings("--trusted-ca-users=app-*,spiffe://*")...)
 	own := func(file string) *x509.Certificate {
 		text, _ := os.ReadFile(file) // then it has no certificate
-		certs, err := pemtext.Certificates(text)
+		certs, err := certificate.ParsePEM(text)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -17,9 +17,9 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/cleatd/cleat/internal/testsupport/testca"
-	"github.com/cleatd/cleat/internal/testsupport/testcluster"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testca"
+	"github.com/cleatd/cleat/test/support/testcluster"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // In these tests a machine is a directory. The stand-in for ssh runs the command there, and
@@ -71,7 +71,8 @@ func startBesideEtcd(t *testing.T, create string, names ...string) *migration {
 	}
 	var etcdPeers, peers []string
 	for _, name := range names {
-		etcdPeers, peers = append(etcdPeers, name+"=http://"+freeAddress(t)), append(peers, freeAddress(t))
+		etcdPeers = append(etcdPeers, name+"=http://"+testprocess.FreeAddress(t))
+		peers = append(peers, testprocess.FreeAddress(t))
 	}
 	for i, name := range names {
 		g.machines = append(g.machines, g.startMachine(t, name, peers[i], etcdPeers[i], etcdPeers))
@@ -90,7 +91,7 @@ func startBesideEtcd(t *testing.T, create string, names ...string) *migration {
 }
 
 func (g *migration) startMachine(t *testing.T, name, peer, etcdPeer string, etcdPeers []string) etcdMachine {
-	m := etcdMachine{name: name, dir: filepath.Join(g.root, name), address: freeAddress(t)}
+	m := etcdMachine{name: name, dir: filepath.Join(g.root, name), address: testprocess.FreeAddress(t)}
 	must(t, os.MkdirAll(m.dir+"/manifests", 0o700))
 	testca.Write(t, m.dir+"/manifests/etcd.yaml", []byte("--listen-client-urls=https://"+m.address))
 	_, url, _ := strings.Cut(etcdPeer, "=")
@@ -110,7 +111,7 @@ listen-peer = %q
 listen-ca = "127.0.0.1:0"
 trusted-ca-file = [%q]
 cert-file = %q
-`, name, m.dir+"/cleat", m.Socket(), freeAddress(t), peer, g.bundle, g.server))
+`, name, m.dir+"/cleat", m.Socket(), testprocess.FreeAddress(t), peer, g.bundle, g.server))
 	// The script edits the settings file, so no flag may override it.
 	m.Process = testprocess.Start(t, exec.Command(program(t, cleatd), "--config", config))
 	m.Await(t, `msg=waiting `, 1)

@@ -16,7 +16,7 @@ import (
 
 	"github.com/rogpeppe/go-internal/testscript"
 
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 var clientPrograms = map[string]string{"cleatctl": cleatctl, "etcdctl37": etcdctl, "etcdctl34": debianCtl}

@@ -17,16 +17,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cleatd/cleat/internal/testsupport/testcluster"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testcluster"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
-
-// freeAddress returns an address for etcd, which does not tell the port that it
-// chose itself. The tests of test/compat run at the same time with other ports.
-func freeAddress(t testing.TB) string {
-	t.Helper()
-	return testprocess.FreeAddress(t, 17_000)
-}
 
 // startEtcd runs etcd on an empty data directory and returns its address.
 func startEtcd(t testing.TB) string {
@@ -39,9 +32,9 @@ func startEtcd(t testing.TB) string {
 // startEtcdIn runs etcd on a data directory that may have data.
 func startEtcdIn(t testing.TB, dir string, flags ...string) (address string, process *testprocess.Process) {
 	t.Helper()
-	address = freeAddress(t)
+	address = testprocess.FreeAddress(t)
 	process = testprocess.Start(t, exec.Command(program(t, etcd), append([]string{
-		"--data-dir=" + dir, "--log-level=panic", "--listen-peer-urls=http://" + freeAddress(t),
+		"--data-dir=" + dir, "--log-level=panic", "--listen-peer-urls=http://" + testprocess.FreeAddress(t),
 		"--listen-client-urls=http://" + address, "--advertise-client-urls=http://" + address,
 	}, flags...)...))
 	testprocess.Eventually(t, "etcd becomes healthy", func() error {

@@ -19,9 +19,9 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sys/unix"
 
-	"github.com/cleatd/cleat/backup/file"
 	"github.com/cleatd/cleat/ctl/undo"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/internal/backup/file"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // undoer runs undo on a member, with a temporary directory of its own.

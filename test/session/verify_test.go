@@ -16,8 +16,8 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/cleatd/cleat/internal/testsupport/testage"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testage"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // chainMember is a member that has only a continuous backup.

@@ -21,7 +21,7 @@ const module = "github.com/cleatd/cleat/"
 
 // A long run must execute minCoverage percent of the statements in each covered
 // package, with its internal packages.
-var covered = []string{"raft", "state", "kv", "lease", "watch", "agent/proxy"}
+var covered = []string{"raft", "internal/state", "kv", "lease", "watch", "daemon/agent/proxy"}
 
 const minCoverage = 85
 

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 type object = map[string]any

@@ -18,8 +18,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/internal/testsupport/testcluster"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testcluster"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // machine runs cleatctl with its own contexts, and with its member if it has one.

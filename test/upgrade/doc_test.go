@@ -9,13 +9,14 @@
 // testdata has folders for data formats, named by their numbers. testdata/1 was
 // written by commit 31eb6d5, testdata/3 by cbde841, testdata/4 by 913e5f9, testdata/5
 // by 2cc0430, testdata/6 by e4b014e, testdata/7 by bc2e46b4, testdata/8 by cf12ff6c,
-// testdata/9 by a4aa3df7, testdata/10 by 7cc5b9c7 and testdata/11 by 8705b00a. A new format gets
-// a folder in the same way:
+// testdata/9 by a4aa3df7, testdata/10 by 7cc5b9c7, testdata/11 by 8705b00a and testdata/12 by
+// 83045175. A new format gets a folder in the same way:
 //
 //	bash testdata/write.sh BIN FORMAT
 //
-// testdata/write-waiting.sh has made the two archives beside these folders with 0.1.0. They are
-// the data directories of machines that now wait for a cluster.
+// Two scripts have made the archives beside these folders. Those of testdata/write-waiting.sh are
+// data directories of 0.1.0 that now wait for a cluster. Those of testdata/write-clusters.sh are
+// clusters of three members with format 1, written by 31eb6d5 and 0.1.0.
 //
 // Certificates, tokens and audit records end at some date. A cleatd that starts
 // later issues itself a new certificate and forgets what has ended, so the tests

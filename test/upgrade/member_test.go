@@ -22,8 +22,8 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/ctl"
-	"github.com/cleatd/cleat/internal/testsupport/testcluster"
-	"github.com/cleatd/cleat/internal/testsupport/testprocess"
+	"github.com/cleatd/cleat/test/support/testcluster"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // host is a directory with what a released version left there, and a clock.

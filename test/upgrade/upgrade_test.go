@@ -100,6 +100,23 @@ func TestBackup_IsRestored(t *testing.T) {
 	}
 }
 
+// renamedSettings takes the changelog's upgrade step for the settings that were renamed.
+var renamedSettings = strings.NewReplacer("audit-log", "access-log")
+
+// withRenamedSettings returns the path of a copy of a settings file that has the current names.
+func withRenamedSettings(t *testing.T, file string) string {
+	t.Helper()
+	text, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	path := filepath.Join(t.TempDir(), "cleatd.toml")
+	if err := os.WriteFile(path, []byte(renamedSettings.Replace(string(text))), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
 func TestSettings_MeanTheSame(t *testing.T) {
 	files, err := filepath.Glob("testdata/*/cleatd.toml")
 	if err != nil || len(files) == 0 {
@@ -109,12 +126,13 @@ func TestSettings_MeanTheSame(t *testing.T) {
 		want, got := map[string]string{}, map[string]string{}
 		text, err := os.ReadFile(filepath.Join(filepath.Dir(file), "settings.json"))
 		if err == nil {
-			err = json.Unmarshal(text, &want)
+			err = json.Unmarshal([]byte(renamedSettings.Replace(string(text))), &want)
 		}
 		if err != nil {
 			t.Fatal(err)
 		}
-		out, err := new(host).run("cleatd", "check", "--config="+file, "--join=", "--json") // a token is read only to join
+		config := "--config=" + withRenamedSettings(t, file)
+		out, err := new(host).run("cleatd", "check", config, "--join=", "--json") // a token is read only to join
 		if err == nil {
 			err = json.Unmarshal([]byte(out), &got)
 		}

@@ -23,9 +23,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"golang.org/x/sys/unix"
 
+	"github.com/cleatd/cleat/internal/state"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/lease"
-	"github.com/cleatd/cleat/state"
 )
 
 // The note of the table in tools/bench/apply.go repeats these.

@@ -26,6 +26,12 @@ type credentials struct{ ca, cert, key string }
 // The users' names. The first may administer, and only the flood has the last two.
 const benchName, quietName, floodName = "root", "quiet", "flood"
 
+// proxyName has a certificate without a common name, as etcd's grpc-proxy requires.
+const proxyName = "proxy"
+
+// credentialsDir is in the root of the servers' data.
+const credentialsDir = "credentials"
+
 // of returns the files of a user, which are beside that of the CA.
 func (c credentials) of(user string) credentials {
 	base := filepath.Join(filepath.Dir(c.ca), user)
@@ -52,7 +58,8 @@ func makeCredentials(dir string) (credentials, error) {
 		sign(c.ca, root, root, &rootKey.PublicKey, rootKey),
 		c.issue(benchName, 2, root, rootKey),
 		c.issue(quietName, 3, root, rootKey),
-		c.issue(floodName, 4, root, rootKey))
+		c.issue(floodName, 4, root, rootKey),
+		c.issue(proxyName, 5, root, rootKey))
 }
 
 func (c credentials) issue(user string, serial int64, root *x509.Certificate, rootKey *ecdsa.PrivateKey) error {
@@ -62,6 +69,9 @@ func (c credentials) issue(user string, serial int64, root *x509.Certificate, ro
 		KeyUsage:    x509.KeyUsageDigitalSignature,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, DNSNames: []string{"localhost"},
+	}
+	if user == proxyName {
+		leaf.Subject = pkix.Name{Organization: []string{user}}
 	}
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {

@@ -188,6 +188,7 @@ type member struct {
 	dir            string
 	address        string // for clients
 	peerAddress    string
+	plainAddress   string      // only with plaintextToo
 	metricsAddress string      // only of an etcd that joins
 	cluster        cluster     // includes this member
 	tls            *tls.Config // nil: plaintext
@@ -210,6 +211,9 @@ func newMember(c contender, root string) (*member, error) {
 	m.address, err = unusedAddress()
 	if err == nil {
 		m.peerAddress, err = unusedAddress()
+	}
+	if err == nil && c.plaintextToo {
+		m.plainAddress, err = unusedAddress()
 	}
 	if err != nil {
 		m.close()

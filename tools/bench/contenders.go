@@ -22,6 +22,8 @@ const (
 	cleatTLS  = "cleat-mtls"
 	etcdTLS   = "etcd-mtls"
 	etcdPlain = "etcd-plain"
+
+	cleatTrial = "cleat-trial" // only in the wide run
 )
 
 // A contender is a way to start a server.
@@ -38,18 +40,18 @@ type contender struct {
 	user func(ctx context.Context, m *member, name string) (credentials, error)
 	// add starts a new member of a session's cluster and waits until it serves.
 	add func(context.Context, *session, *member) (caughtUp time.Time, err error)
-	// drop removes a member by its ID.
-	drop func(context.Context, *session, uint64) error
 	// joinable makes a sole member listen for others.
 	joinable bool
 	// reloadable gives cleat an empty file of settings.
 	reloadable bool
+	// plaintextToo makes etcd also listen in plaintext, on a port and on a Unix socket.
+	plaintextToo bool
 	// patience overrides readyTimeout in retries.
 	patience time.Duration
 }
 
 func contenders(s settings, root string) ([]contender, error) {
-	files, err := makeCredentials(filepath.Join(root, "credentials"))
+	files, err := makeCredentials(filepath.Join(root, credentialsDir))
 	if err != nil {
 		return nil, fmt.Errorf("make certificates: %w", err)
 	}
@@ -72,11 +74,16 @@ func contenders(s settings, root string) ([]contender, error) {
 	issuedUser := func(ctx context.Context, m *member, name string) (credentials, error) {
 		return m.issueCertificate(ctx, s, name)
 	}
-	return []contender{
-		{name: cleatTLS, command: cleatCommand(s), bootstrap: bootstrapCleat(s), clientTLS: issued, user: issuedUser, add: addCleat, drop: dropCleat},
-		{name: etcdTLS, command: etcdCommand(s, &files), bootstrap: startAll, clientTLS: mutual, user: user, add: addEtcd, drop: dropEtcd},
+	all := []contender{
+		{name: cleatTLS, command: cleatCommand(s), bootstrap: bootstrapCleat(s), clientTLS: issued, user: issuedUser, add: addCleat},
+		{name: etcdTLS, command: etcdCommand(s, &files), bootstrap: startAll, clientTLS: mutual, user: user, add: addEtcd},
 		{name: etcdPlain, command: etcdCommand(s, nil), bootstrap: startAll, clientTLS: plaintext},
-	}, nil
+	}
+	if !s.wideOnly {
+		return all, nil
+	}
+	trial, err := trialContender(s, root, all[2])
+	return append(all, trial), err
 }
 
 func cleatCommand(s settings) func(*member) (*exec.Cmd, error) {
@@ -125,9 +132,13 @@ func etcdCommand(s settings, c *credentials) func(*member) (*exec.Cmd, error) {
 		if m.joining {
 			args = append(args, "--initial-cluster-state", "existing", "--listen-metrics-urls", "http://"+m.metricsAddress)
 		}
+		listen := scheme + m.address
+		if m.plaintextToo {
+			listen += ",http://" + m.plainAddress + ",unix://" + m.socket()
+		}
 		return exec.Command(s.etcd, append(args,
 			"--name", m.memberName(), "--data-dir", m.dataDir(), "--log-level", "error", "--quota-backend-bytes", "8589934592",
-			"--listen-client-urls", scheme+m.address, "--advertise-client-urls", scheme+m.address,
+			"--listen-client-urls", listen, "--advertise-client-urls", scheme+m.address,
 			"--listen-peer-urls", scheme+m.peerAddress, "--initial-advertise-peer-urls", scheme+m.peerAddress,
 			"--initial-cluster", strings.Join(members, ","))...), nil
 	}

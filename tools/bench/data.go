@@ -24,8 +24,7 @@ const (
 	keyBytes   = 32
 	valueBytes = 256
 	getKeys    = 10_000 // that get and txn workloads choose from
-	rangeKeys  = 10_000
-	putsPerTxn = 100 // etcd takes at most 128 operations
+	putsPerTxn = 100    // etcd takes at most 128 operations
 )
 
 // key returns the i-th key of a fixed pseudo-random sequence.

@@ -23,6 +23,7 @@ type settings struct {
 	publishFile                     string // likewise, to publish
 	workloadFilter, contenderFilter *regexp.Regexp
 	kubernetesOnly, recordOnly      bool
+	wideOnly                        bool
 	rounds                          int
 	keys                            int // of the workloads storage and apply
 	nodes, pods                     int // of -kubernetes
@@ -47,24 +48,28 @@ func parse(args []string) (settings, error) {
 	flags.StringVar(&s.tablesDir, "out", "", "where to write tables (default docs/bench, or .build/bench for a partial run)")
 	flags.StringVar(&s.renderFile, "render", "", "measure nothing; write tables from this `file` of raw results")
 	flags.StringVar(&s.publishFile, "publish", "", "measure nothing; replace the published tables that this `file` of raw results has, except ratios and results")
-	flags.IntVar(&s.rounds, "rounds", 3, "rounds of each workload, except apply, flood, storage, backup and catch-up; results are medians")
+	flags.IntVar(&s.rounds, "rounds", 3, "rounds of each workload, except apply, flood, storage, backup and catch-up; results are medians; with -wide, 5 by default")
 	flags.BoolVar(&s.quick, "quick", false, "one round with windows of a second and a tenth of the keys")
-	flags.BoolVar(&s.kubernetesOnly, "kubernetes", false, "measure Kubernetes' workloads (pods, catch-up, control plane), into docs/bench/kubernetes")
+	flags.BoolVar(&s.kubernetesOnly, "kubernetes", false, "measure Kubernetes' workloads (pods, control plane), into docs/bench/kubernetes")
 	flags.IntVar(&s.nodes, "nodes", publishedNodes, "how many nodes -kubernetes has")
 	flags.IntVar(&s.pods, "pods", publishedPods, "how many pods the workload pods of -kubernetes has")
 	flags.BoolVar(&s.recordOnly, "record", false, "measure lease updates in one large member of cleat, through compactions, a backup and a join, into docs/bench/record")
 	flags.IntVar(&s.objects, "objects", recordObjects, "how many objects -record has")
-	workloads := flags.String("run", "", "only workloads, or phases of -record after the load, that match this regexp")
+	flags.BoolVar(&s.wideOnly, "wide", false, "measure every feature through every interface at two sizes, into docs/bench/wide; needs etcdctl and etcdutl beside -etcd")
+	workloads := flags.String("run", "", "only workloads, rows of -wide (\"FEATURE via INTERFACE\"), or phases of -record after the load, that match this regexp")
 	contenders := flags.String("contender", "", "only contenders that match this regexp")
-	seconds := flags.Float64("seconds", 2, "length of each measurement window; with -kubernetes or -record, the time between compactions, 300 by default")
+	seconds := flags.Float64("seconds", 2, "length of each measurement window; with -kubernetes or -record, the time between compactions, 300 by default; with -wide, 0.03 by default")
 	if err := flags.Parse(args); err != nil {
 		return settings{}, err
 	}
 	if s.rounds < 1 || s.pods < 1 || s.objects < 1 || *seconds <= 0 {
 		return settings{}, errors.New("-rounds, -pods, -objects and -seconds must be above 0")
 	}
-	if s.kubernetesOnly && s.recordOnly {
-		return settings{}, errors.New("-kubernetes and -record are separate runs; give one of them")
+	if s.kubernetesOnly && s.recordOnly || s.wideOnly && (s.kubernetesOnly || s.recordOnly) {
+		return settings{}, errors.New("-kubernetes, -record and -wide are separate runs; give one of them")
+	}
+	if s.wideOnly && *contenders != "" {
+		return settings{}, errors.New("-wide has no -contender; select interfaces with -run, such as -run 'via TLS'")
 	}
 	partial := s.quick || s.nodes != publishedNodes || s.pods != publishedPods || s.objects != recordObjects || *workloads != "" || *contenders != ""
 	if (s.kubernetesOnly || s.recordOnly) && !isSet(flags, "seconds") {
@@ -77,6 +82,12 @@ func parse(args []string) (settings, error) {
 	if s.quick {
 		s.rounds, s.keys, s.nodes, s.pods, s.objects = 1, s.keys/10, s.nodes/10, max(s.pods/10, 1), s.objects/10
 		*seconds, s.warmup, s.settleTimeout = 1, 200*time.Millisecond, 12*time.Second
+	}
+	if s.wideOnly && (s.quick || !isSet(flags, "seconds")) {
+		*seconds = wideWindow.Seconds()
+	}
+	if s.wideOnly && !s.quick && !isSet(flags, "rounds") {
+		s.rounds = wideRounds
 	}
 	s.window = time.Duration(*seconds * float64(time.Second))
 	s.chooseDirs(partial)
@@ -108,6 +119,9 @@ func (s *settings) chooseDirs(partial bool) {
 	}
 	if s.recordOnly {
 		kind = "record"
+	}
+	if s.wideOnly {
+		kind = "wide"
 	}
 	s.rawDir = filepath.Join(".build", "bench", kind)
 	switch {

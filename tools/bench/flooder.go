@@ -139,3 +139,5 @@ func (s *session) overloadWhile(ctx context.Context, do func() error) (floodRate
 	rates := floodRates{float64(puts.Load()) / seconds, float64(lists.Load()*listedKeys*listedValue) / seconds}
 	return rates, errors.Join(group.Wait(), err)
 }
+
+var errMissingKeys = errors.New("a range returned too few keys")

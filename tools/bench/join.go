@@ -138,7 +138,8 @@ func checkApplied(ctx context.Context, url string, index uint64) error {
 	return nil
 }
 
-// remove undoes join. It retries, because etcd refuses in a member's first seconds.
+// remove undoes the join of a member of cleat. It uses the socket: the clients' certificate
+// may not change the membership.
 func (s *session) remove(ctx context.Context, m *member) error {
 	list, err := s.clients[0].MemberList(ctx)
 	if err != nil {
@@ -146,19 +147,10 @@ func (s *session) remove(ctx context.Context, m *member) error {
 	}
 	for _, each := range list.Members {
 		if each.Name == m.memberName() {
-			return s.member.retry(ctx, func() error { return m.drop(ctx, s, each.ID) })
+			return s.member.retry(ctx, func() error {
+				return errorOf(s.member.ctl(ctx, s.settings, "member", "remove", fmt.Sprintf("%x", each.ID)))
+			})
 		}
 	}
 	return fmt.Errorf("%s is not among the members %v", m.memberName(), list.Members)
-}
-
-// dropCleat uses the socket: the clients' certificate may not change the membership.
-func dropCleat(ctx context.Context, s *session, id uint64) error {
-	_, err := s.member.ctl(ctx, s.settings, "member", "remove", fmt.Sprintf("%x", id))
-	return err
-}
-
-func dropEtcd(ctx context.Context, s *session, id uint64) error {
-	_, err := s.clients[0].MemberRemove(ctx, id)
-	return err
 }

@@ -15,7 +15,9 @@
 // affects all of them. Clients and servers share its cores: throughput depends
 // on the client's part of the work, CPU time per operation does not.
 //
-// Bench imports no package of cleat: it knows cleatd and etcd as programs only.
+// The wide run, in the files wide*.go, times every feature through every interface instead.
+//
+// Bench knows cleatd and etcd only as programs and by their protocols.
 package main
 
 import (
@@ -141,14 +143,14 @@ type bench struct {
 
 // measureAll runs the workloads that the flags select.
 func (b bench) measureAll(ctx context.Context, r *report) error {
+	if b.wideOnly {
+		return b.wide(ctx, r)
+	}
 	if b.recordOnly {
 		return b.hostedRecord(ctx, r)
 	}
 	if b.kubernetesOnly {
 		if err := b.podLifeCycle(ctx, r); err != nil {
-			return err
-		}
-		if err := b.catchUp(ctx, r); err != nil {
 			return err
 		}
 		return b.kubernetes(ctx, r)

@@ -22,7 +22,6 @@ type podStats struct {
 	ListedWorkingSet float64 `json:"working_set_bytes_after_lists"`
 	CompactionCPU    float64 `json:"compaction_cpu_s"`
 	Snapshot         float64 `json:"snapshot_s"`
-	Delete           float64 `json:"delete_prefix_s"`
 	CaughtUp         float64 `json:"caught_up_s"`
 	Join             float64 `json:"join_s"`              // to the new member's first linearizable get
 	OtherCPU         float64 `json:"cpu_share_of_others"` // the highest of all phases but the join
@@ -40,7 +39,7 @@ const (
 	pageSize      = 500
 )
 
-// podLifeCycle measures pods from their creation to their deletion.
+// podLifeCycle measures pods from their creation to their copy on a new member.
 func (b bench) podLifeCycle(ctx context.Context, report *report) (err error) {
 	report.Pods, err = measureRounds(b, podsWorkload, b.rounds, func(c contender) (podStats, error) {
 		return b.measurePods(ctx, c)
@@ -71,7 +70,7 @@ func (b bench) measurePods(ctx context.Context, c contender) (podStats, error) {
 func (b bench) measurePodPhases(ctx context.Context, s *session, second *member) (podStats, error) {
 	p := newPodSet(s.clients[0], b.pods)
 	var caughtUp time.Duration
-	var created, updated, listed, compacted, saved, joined, deleted cost
+	var created, updated, listed, compacted, saved, joined cost
 	for _, phase := range []struct {
 		name       string
 		cost       *cost
@@ -88,14 +87,7 @@ func (b bench) measurePodPhases(ctx context.Context, s *session, second *member)
 			caughtUp, err = s.join(ctx, second)
 			return err
 		}},
-		{"remove", new(cost), b.pods, func(ctx context.Context) error {
-			defer second.close()
-			if err := p.checkCopy(ctx, second); err != nil {
-				return err
-			}
-			return s.remove(ctx, second)
-		}},
-		{"delete", &deleted, b.pods, p.delete},
+		{"check", new(cost), b.pods, func(ctx context.Context) error { return p.checkCopy(ctx, second) }},
 	} {
 		fmt.Fprintf(b.log, "pods  %-10s  %-8s  starts, pid %d\n", s.member.name, phase.name, s.member.pid())
 		c, err := s.costOf(ctx, phase.do)
@@ -112,8 +104,8 @@ func (b bench) measurePodPhases(ctx context.Context, s *session, second *member)
 		Written:   float64(updated.written) / float64(podUpdates*b.pods),
 		Anonymous: float64(updated.peak.anonymous), WorkingSet: float64(updated.peak.workingSet),
 		ListedAnonymous: float64(listed.last.anonymous), ListedWorkingSet: float64(listed.last.workingSet),
-		CompactionCPU: compacted.cpu.Seconds(), Snapshot: saved.seconds, Delete: deleted.seconds, CaughtUp: caughtUp.Seconds(), Join: joined.seconds,
-		OtherCPU: max(created.otherCPU, updated.otherCPU, listed.otherCPU, compacted.otherCPU, saved.otherCPU, deleted.otherCPU),
+		CompactionCPU: compacted.cpu.Seconds(), Snapshot: saved.seconds, CaughtUp: caughtUp.Seconds(), Join: joined.seconds,
+		OtherCPU: max(created.otherCPU, updated.otherCPU, listed.otherCPU, compacted.otherCPU, saved.otherCPU),
 	}, nil
 }
 
@@ -141,7 +133,7 @@ func (r *report) podsTable() table {
 	}
 	note := fmt.Sprintf("One member has %s pods of %.1f KB, with a gzip compression ratio of about 6:1. %d writers on one connection create them and update each %d times "+
 		"with compare-and-swap, while one watch receives all events with prev_kv. Then they are listed %d times. CPU time and written bytes include background work. "+
-		"Snapshot, join and delete follow the compaction and a defragmentation, so both stores hold the same data. The new member joins as a learner, beside 20 puts a second. "+
+		"Snapshot and join follow the compaction and a defragmentation, so both stores hold the same data. The new member joins as a learner, beside 20 puts a second. "+
 		"cleat's has caught up at its first linearizable get, and etcd's when it has applied the snapshot, because it may then wait for a timeout of 7 s.",
 		formatCount(float64(r.Pods[0].Pods)), podBytes/1e3, podWriters, podUpdates, podLists)
 	return sideBySide("Pods", note, r.Pods, []row[podStats]{
@@ -155,7 +147,6 @@ func (r *report) podsTable() table {
 		{"working set right after the updates and lists", " MB", 0, func(p podStats) float64 { return p.ListedWorkingSet / 1e6 }},
 		{"CPU of a history compaction", " s", 2, func(p podStats) float64 { return p.CompactionCPU }},
 		{"snapshot of the idle member", " s", 2, func(p podStats) float64 { return p.Snapshot }},
-		{"delete the prefix", " s", 3, func(p podStats) float64 { return p.Delete }},
 		{"a new member catches up", " s", 2, func(p podStats) float64 { return p.CaughtUp }},
 		{"its first linearizable get", " s", 2, func(p podStats) float64 { return p.Join }},
 	})

@@ -12,7 +12,7 @@ import (
 	"go.etcd.io/etcd/client/v3/kubernetes"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/cleatd/cleat/internal/diskspace"
+	"github.com/cleatd/cleat/internal/filesystem"
 )
 
 // recordStats describe one member at the size that hosted Kubernetes services publish.
@@ -200,7 +200,7 @@ func (r recordRun) renew(ctx context.Context, i int) error {
 
 // checkFree returns an error unless the disk of dir has that many free bytes.
 func checkFree(dir string, need float64) error {
-	free, _, err := diskspace.Measure(dir)
+	free, _, err := filesystem.Space(dir)
 	if err != nil {
 		return err
 	}

@@ -34,6 +34,7 @@ type report struct {
 	Pods       []podStats        `json:"pods,omitempty"`
 	CatchUps   []catchUpStats    `json:"catch_up,omitempty"`
 	Kubernetes []kubernetesStats `json:"kubernetes,omitempty"`
+	Wide       []wideRow         `json:"wide,omitempty"`
 	Record     recordStats       `json:"record,omitzero"`
 }
 
@@ -225,6 +226,9 @@ func moduleVersion(path string) string {
 
 // workingSetNote says what the working set is, or why it is missing.
 func (r *report) workingSetNote() string {
+	if len(r.Wide) > 0 {
+		return "The performance page describes the method."
+	}
 	if r.NoCgroup != "" {
 		return "The working set was not measured, because the benchmark could not create a cgroup (" + r.NoCgroup + ")."
 	}

@@ -36,7 +36,6 @@ const (
 func scenarios() []scenario {
 	empty := func(context.Context, *session) error { return nil }
 	small := func(ctx context.Context, s *session) error { return s.putKeys(ctx, 4, getKeys, keyAt) }
-	ranged := func(ctx context.Context, s *session) error { return s.putKeys(ctx, 4, rangeKeys, rangeKey) }
 	return []scenario{
 		{1, connections, true, after(puts(1000)), []workload{
 			{"put, 1,000 clients", "puts", puts(1000)},
@@ -49,12 +48,6 @@ func scenarios() []scenario {
 		}},
 		{1, connections, false, after(puts(1)), []workload{
 			{"put, 1 client", "puts", puts(1)},
-		}},
-		{1, 10, false, ranged, []workload{
-			{"range 10,000 keys", "ranges", ranges},
-		}},
-		{1, connections, false, empty, []workload{
-			{"watch 1 key, 100 watchers", "events", fanOut},
 		}},
 		{1, 1, false, empty, []workload{
 			{"watch 1 prefix, 1,000 watchers", "events", prefixEvents},

@@ -28,7 +28,7 @@ func (r *report) tables() (all []table) {
 
 // separateTables each come from one workload.
 func (r *report) separateTables() []table {
-	return []table{r.applyTable(), r.floodTable(), r.storageTable(), r.backupTable(), r.podsTable(), r.catchUpTable(), r.kubernetesTable(), r.recordTable()}
+	return []table{r.applyTable(), r.floodTable(), r.storageTable(), r.backupTable(), r.podsTable(), r.catchUpTable(), r.kubernetesTable(), r.recordTable(), r.worstTable(), r.everyRowTable()}
 }
 
 func (r *report) ratioTable() table {

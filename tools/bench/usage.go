@@ -13,6 +13,8 @@ import (
 	"strconv"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // A meter holds CPU times at the start of a measurement.
@@ -105,32 +107,19 @@ func parseMachineCPU(raw []byte) (time.Duration, error) {
 	return time.Duration(sum) * tick, nil
 }
 
-// tick is the unit of times in /proc/PID/stat: 100 a second on every Linux
+// tick is the unit of times in /proc/stat: 100 a second on every Linux
 // that Go runs on.
 const tick = 10 * time.Millisecond
 
-// cpuTime returns the user and system time of a process.
+// cpuTime returns the user and system time of a process, from the scheduler's clock,
+// which counts nanoseconds.
 func cpuTime(pid int) (time.Duration, error) {
-	raw, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if err != nil {
-		return 0, err
+	clock := int32(^pid<<3 | 2) // as clock_getcpuclockid(3) computes it
+	var used unix.Timespec
+	if err := unix.ClockGettime(clock, &used); err != nil {
+		return 0, fmt.Errorf("read the CPU clock of process %d: %w", pid, err)
 	}
-	return parseStat(raw)
-}
-
-// parseStat reads utime and stime, the 14th and 15th fields. The second is the
-// program's name in parentheses, which may hold spaces and parentheses itself.
-func parseStat(raw []byte) (time.Duration, error) {
-	fields := bytes.Fields(raw[bytes.LastIndexByte(raw, ')')+1:])
-	if len(fields) < 13 {
-		return 0, fmt.Errorf("/proc stat %q: too short", raw)
-	}
-	user, err := strconv.ParseInt(string(fields[11]), 10, 64)
-	system, err2 := strconv.ParseInt(string(fields[12]), 10, 64)
-	if err := errors.Join(err, err2); err != nil {
-		return 0, fmt.Errorf("/proc stat: %w", err)
-	}
-	return time.Duration(user+system) * tick, nil
+	return time.Duration(used.Nano()), nil
 }
 
 // memory is resident memory in bytes. The kernel can evict file-backed pages, such as

@@ -8,20 +8,22 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
-func TestParseStat(t *testing.T) {
-	const rest = " S 1 2 3 4 5 6 7 8 9 10 150 25 0 0 20"
-	for _, name := range []string{"(etcd)", "(a b) c)", "()"} {
-		got, err := parseStat([]byte("42 " + name + rest))
-		if err != nil || got != 1750*time.Millisecond {
-			t.Errorf("%s: %v, %v", name, got, err)
+func TestCPUTime_IsThatOfTheProcessAndFinerThanTicks(t *testing.T) {
+	own := func() time.Duration {
+		var used unix.Timespec
+		if err := unix.ClockGettime(unix.CLOCK_PROCESS_CPUTIME_ID, &used); err != nil {
+			t.Fatal(err)
 		}
+		return time.Duration(used.Nano())
 	}
-	for _, bad := range []string{"", "42 (etcd) S 1", "42 (etcd) S 1 2 3 4 5 6 7 8 9 10 x 25"} {
-		if _, err := parseStat([]byte(bad)); err == nil {
-			t.Errorf("%q was accepted", bad)
-		}
+	before := own()
+	got, err := cpuTime(os.Getpid())
+	if after := own(); err != nil || got < before || got > after {
+		t.Errorf("%v (%v), want between %v and %v", got, err, before, after)
 	}
 }
 

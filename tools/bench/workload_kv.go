@@ -77,15 +77,3 @@ func (s *session) modRevisions(ctx context.Context) ([]int64, error) {
 	}
 	return all, nil
 }
-
-var errMissingKeys = errors.New("a range returned too few keys")
-
-func ranges(ctx context.Context, s *session) (measurement, error) {
-	return s.generate(ctx, len(s.clients), closedLoop(func(ctx context.Context, worker int) error {
-		r, err := s.clientOf(worker).Get(ctx, rangePrefix, clientv3.WithPrefix())
-		if err == nil && len(r.Kvs) != rangeKeys {
-			return errMissingKeys
-		}
-		return err
-	}))
-}

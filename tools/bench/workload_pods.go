@@ -154,11 +154,3 @@ func (p *podSet) checkCopy(ctx context.Context, m *member) error {
 	defer client.Close()
 	return p.listFrom(ctx, kubernetes.Client{Client: client})
 }
-
-func (p *podSet) delete(ctx context.Context) error {
-	r, err := p.client.Delete(ctx, prefixOf("pods"), clientv3.WithPrefix())
-	if err == nil && r.Deleted != int64(len(p.pods)) {
-		return fmt.Errorf("%d pods were deleted, want %d", r.Deleted, len(p.pods))
-	}
-	return err
-}

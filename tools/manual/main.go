@@ -16,7 +16,7 @@
 package main
 
 //go:generate go run . -reference ../..
-//go:generate go test ../../internal/etcdflags -update
+//go:generate go test ../../daemon/settings -update
 
 import (
 	"bytes"

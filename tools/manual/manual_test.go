@@ -41,7 +41,7 @@ func TestConfigurationFile_HoldsEveryDefault(t *testing.T) {
 	t.Setenv("STATE_DIRECTORY", "")
 	text := configFile()
 	for _, s := range settings.All() {
-		if n := strings.Count(text, "\n#"+s.Name+" = "); n != 1 && s.ReplacedBy() == "" {
+		if n := strings.Count(text, "\n#"+s.Name+" = "); n != 1 {
 			t.Errorf("%s is in the file %d times", s.Name, n)
 		}
 	}

@@ -140,13 +140,11 @@ func stringsOf(file *ast.File, e ast.Expr) (found []string) {
 }
 
 func metricsReference(metrics []metric) *markdown {
-	const members, agents, etcd, deprecated = "Members", "Agents", "Members, with etcd's names", "Deprecated"
+	const members, agents, etcd = "Members", "Agents", "Members, with etcd's names"
 	rows := map[string][][]string{}
 	for _, each := range metrics {
 		section := etcd
 		switch {
-		case strings.HasPrefix(each.help, "Deprecated"):
-			section = deprecated
 		case strings.HasPrefix(each.name, "cleat_agent_"):
 			section = agents
 		case strings.HasPrefix(each.name, "cleat_"):
@@ -162,7 +160,7 @@ func metricsReference(metrics []metric) *markdown {
 	m.block("[Monitoring](../operate/monitoring.md) shows how to scrape them. A metric with labels appears with its first sample. " +
 		"The standard `go_*` and `process_*` metrics of Prometheus' Go client are exported too. " +
 		"[Differences from etcd](etcd-differences.md#metrics) lists the metrics of etcd that cleat lacks.")
-	for _, section := range []string{members, etcd, agents, deprecated} {
+	for _, section := range []string{members, etcd, agents} {
 		m.heading(2, section)
 		m.table([]string{"Metric", "Type", "Description"}, rows[section])
 	}

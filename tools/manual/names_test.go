@@ -21,8 +21,8 @@ import (
 
 	"github.com/cleatd/cleat/ctl"
 	"github.com/cleatd/cleat/daemon/command"
-	"github.com/cleatd/cleat/internal/etcdflags"
-	"github.com/cleatd/cleat/internal/testsupport/unraced"
+	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/test/support/unraced"
 )
 
 var (
@@ -117,7 +117,7 @@ func (p programs) check(t text) (problems []string) {
 	for _, found := range bareFlag.FindAllStringSubmatch(joined, -1) {
 		name := found[1]
 		inTool, inDaemon := hasFlagBelow(p["cleatctl"], name), hasFlagBelow(p["cleatd"], name)
-		if t.alone && !inTool && !inDaemon && !foreignFlags.MatchString(name) && (!t.code || etcdflags.Advice(name) == "") {
+		if t.alone && !inTool && !inDaemon && !foreignFlags.MatchString(name) && (!t.code || settings.EtcdFlagAdvice(name) == "") {
 			problems = append(problems, "no command has --"+name)
 		}
 		if t.response && findFlag(name, p["cleatd"]) != nil && findFlag(name, p["cleatctl"].Command("join")) == nil {
@@ -187,7 +187,7 @@ func hasFlagBelow(c *cli.Command, name string) bool {
 // allTexts returns what users read: the strings of the product, the pages, the web page,
 // and what the packages install.
 func allTexts(t *testing.T) (all []text) {
-	skipped := []string{"test", "bin", "dist", "run", "docs/bench", "internal/testsupport", "packaging/apparmor", "packaging/dev/faulty.sh", "packaging/lab", "packaging/tools", "CHANGELOG.md"}
+	skipped := []string{"test", "bin", "dist", "run", "docs/bench", "packaging/apparmor", "packaging/dev/faulty.sh", "packaging/lab", "packaging/tools", "CHANGELOG.md"}
 	repository := os.DirFS("../..")
 	err := fs.WalkDir(repository, ".", func(name string, d fs.DirEntry, err error) error {
 		skip := err == nil && name != "." && (slices.Contains(skipped, name) || d.Name()[0] == '.' || d.Name() == "testdata")

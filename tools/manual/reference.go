@@ -40,6 +40,7 @@ func referencePages(checkout fs.FS) (map[string][]byte, error) {
 		"docs/reference/cleatd.md":    daemonReference().bytes(),
 		"docs/reference/cleatctl.md":  toolReference().bytes(),
 		"docs/reference/metrics.md":   metricsReference(metrics).bytes(),
+		"docs/reference/findings.md":  findingsReference().bytes(),
 		"docs/reference/admin-api.md": servicesReference(services).bytes(),
 
 		"packaging/kubernetes/cleat/settings.txt": chartSettings(),
@@ -65,10 +66,6 @@ func settingsReference() *markdown {
 	c := presets()
 	for _, s := range settings.All() {
 		m.heading(2, s.Name)
-		if current := s.ReplacedBy(); current != "" {
-			m.block(fmt.Sprintf("Deprecated: use [`%s`](#%[1]s). Both names set the same value.", current))
-			continue
-		}
 		m.words(sentence(s.Usage))
 		m.table([]string{"Default", "Variable", "Takes effect at"}, [][]string{{code(s.TOML(&c)), code(s.Env()), s.TakesEffect.String()}})
 		m.words(notes[s.Name])

@@ -33,9 +33,6 @@ func configFile() string {
 `)
 	c := presets()
 	for _, s := range settings.All() {
-		if s.ReplacedBy() != "" {
-			continue
-		}
 		b.WriteString("\n")
 		for _, line := range wrapped(sentence(s.Usage), 78) {
 			b.WriteString("# " + line + "\n")
@@ -231,8 +228,6 @@ the collector's certificate is verified with the system's certificate authoritie
 	"access-log": `For example "/var/log/cleat/access.log". Each line is a call with its user, keys and outcome, never with values. If the log
 falls behind, requests continue, and it reports how many entries are lost.`,
 	"access-log-rules": `For example ["none@prom", "writes", "reads:secret/"].`,
-	"audit-log":        `It still works. Giving both names different values in the same source is an error.`,
-	"audit-log-rules":  `It still works. Giving both names different values in the same source is an error.`,
 	"administrators": `Administration is everything that needs the role root when authentication is on: members, alarms, users, roles,
 snapshots and hashes. Every client may compact the history while authentication is off. With authentication on, this
 setting has no effect. Each member applies its own.`,

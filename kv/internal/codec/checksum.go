@@ -7,7 +7,7 @@ import (
 	"math/bits"
 )
 
-// Checksum is the CRC-32C of some bytes, with their number.
+// Checksum is the CRC-32C and the length of a byte string.
 type Checksum struct {
 	CRC    uint32
 	Length int64
@@ -24,14 +24,19 @@ func (c *Checksum) Add(p []byte) {
 // FollowedBy returns the checksum of c's bytes and then next's. A CRC is the
 // remainder of a polynomial, so appending n bytes multiplies it by x^8n.
 func (c Checksum) FollowedBy(next Checksum) Checksum {
-	shifted := c.CRC
-	for n := uint64(next.Length); n != 0; n &= n - 1 {
+	few := next.Length % int64(len(zeros))
+	shifted := ^crc32.Update(^c.CRC, castagnoli, zeros[:few]) // Update inverts before and after
+	for n := uint64(next.Length - few); n != 0; n &= n - 1 {
 		shifted = multiply(shifted, byteShifts[bits.TrailingZeros64(n)])
 	}
 	return Checksum{CRC: shifted ^ next.CRC, Length: c.Length + next.Length}
 }
 
-// byteShifts has at i the factor that appends 2^i bytes.
+// zeros lets the CPU's CRC instruction extend a checksum by a few zero bytes, which is faster than
+// multiply.
+var zeros [2048]byte
+
+// byteShifts[i] is the factor that extends a CRC by 2^i bytes.
 var byteShifts = func() (factors [64]uint32) {
 	factor := uint32(1) << (31 - 8) // x^8: the highest bit is x^0
 	for i := range factors {

@@ -29,11 +29,7 @@ type Record []byte
 
 // NewRecord encodes a record into new memory.
 func NewRecord(key, value []byte, create, mod, version, lease int64) Record {
-	r := make([]byte, 0, len(key)+len(value)+48)
-	if len(key) > 0 {
-		r = protowire.AppendTag(r, fieldKey, protowire.BytesType)
-		r = protowire.AppendBytes(r, key)
-	}
+	r := AppendKey(make([]byte, 0, len(key)+len(value)+48), key)
 	r = appendNumber(r, fieldCreate, create)
 	r = appendNumber(r, fieldMod, mod)
 	r = appendNumber(r, fieldVersion, version)
@@ -42,6 +38,14 @@ func NewRecord(key, value []byte, create, mod, version, lease int64) Record {
 		r = protowire.AppendBytes(r, value)
 	}
 	return appendNumber(r, fieldLease, lease)
+}
+
+// AppendKey appends the first field of a record.
+func AppendKey(dst, key []byte) []byte {
+	if len(key) == 0 {
+		return dst
+	}
+	return protowire.AppendBytes(protowire.AppendTag(dst, fieldKey, protowire.BytesType), key)
 }
 
 func appendNumber(b []byte, field protowire.Number, v int64) []byte {

@@ -68,10 +68,13 @@ func (r Stored) Head() Record {
 }
 
 // WithoutValue returns the record for a keys_only request. It shares r's memory
-// unless it has a lease.
+// unless a value and a lease follow each other there.
 func (r Stored) WithoutValue() Stored {
 	head := r.Head()
-	_, _, at := head.field(fieldValue)
+	value, _, at := head.field(fieldValue)
+	if value == nil {
+		return Stored(head)
+	}
 	return appendNumber(head[:at:at], fieldLease, head[at:].Lease())
 }
 
@@ -80,6 +83,16 @@ func (r Stored) CloneWithoutValue() Stored {
 	head := r.Head()
 	_, _, at := head.field(fieldValue)
 	return appendNumber(bytes.Clone(head[:at]), fieldLease, head.Lease())
+}
+
+// AppendNumbers appends the fields other than key and value. After [AppendKey], the result is
+// that of WithoutValue.
+func (r Stored) AppendNumbers(dst []byte) []byte {
+	head := r.Head()
+	for _, field := range [...]protowire.Number{fieldCreate, fieldMod, fieldVersion, fieldLease} {
+		dst = appendNumber(dst, field, head.number(field))
+	}
+	return dst
 }
 
 // Size returns the length of the expanded record.
@@ -120,16 +133,21 @@ func appendValueTag(dst []byte, length int) []byte {
 
 // Checksum returns the checksum of the expanded record, without expanding it.
 func (r Stored) Checksum() (sum Checksum) {
+	r.AddTo(&sum)
+	return sum
+}
+
+// AddTo appends the expanded record to the bytes that sum covers, without expanding it.
+func (r Stored) AddTo(sum *Checksum) {
 	head, value := r.Split()
 	if value == nil {
 		sum.Add(head)
-		return sum
+		return
 	}
 	_, _, at := head.field(fieldValue)
 	sum.Add(appendValueTag(bytes.Clone(head[:at]), value.Len()))
-	sum = sum.FollowedBy(Checksum{value.CRC(), int64(value.Len())})
+	*sum = sum.FollowedBy(Checksum{value.CRC(), int64(value.Len())})
 	sum.Add(head[at:])
-	return sum
 }
 
 // CutField splits a length-prefixed field off the front of b.

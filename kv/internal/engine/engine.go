@@ -4,15 +4,18 @@
 // work, and turns its errors into one failure of the store. It knows nothing of revisions
 // or records.
 //
-//	kv → DB → Pebble → pebblefs → disk
+//	kv → DB → Pebble → FS → disk
 //	     ├ Scheduler     starts Pebble compactions, and pauses them on a full disk
 //	     ├ Throttle      slows writers down while those are behind
 //	     ├ BloomFilters  decides whether look-ups read the filters of the last level
+//	     ├ Growth        sizes the caches by the size of the store
 //	     └ TableWriter   writes tables that bypass the memtable
 //
 // The invariant: after the first error of the disk, except in a background read, Options.Fatal
 // is called once and [DB.Err] returns that error. Where Pebble would panic, its goroutine is
 // blocked forever instead; the database is then halted, and cannot be closed.
+//
+// corruption.go recognizes a corrupt store, and fs.go has the file system on which Pebble runs.
 package engine
 
 import (
@@ -22,15 +25,13 @@ import (
 	"io"
 	"io/fs"
 	"log/slog"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
-
-	"github.com/cleatd/cleat/kv/internal/corruption"
-	"github.com/cleatd/cleat/kv/internal/pebblefs"
 )
 
 // Options configure a [DB]. kv.Options documents the sizes and their defaults.
@@ -43,12 +44,12 @@ type Options struct {
 	CacheBytes, MemtableBytes, TableBytes int64
 	ValueSeparationBytes, OpenFiles       int
 
-	Margin int64 // see pebblefs.SpaceGuard.Set
+	Margin int64 // see SpaceGuard.Set
 	Short  bool
 
 	Temporary []string // directories below Dir, which Open deletes first if the disk is nearly full
 
-	Overlay bool // FS is a pebblefs.Overlay: tables may be missing, and are read only on demand
+	Overlay bool // FS is a Overlay: tables may be missing, and are read only on demand
 
 	KeySpace   byte                           // the first byte of the keys that are looked up one by one
 	Attributes pebble.ShortAttributeExtractor // for the values in blob files
@@ -61,29 +62,34 @@ type Options struct {
 type DB struct {
 	*pebble.DB
 	Options    *pebble.Options
-	FS         *pebblefs.FS
-	Space      *pebblefs.SpaceGuard
-	Corruption *corruption.Note
+	FS         *FS
+	Space      *SpaceGuard
+	Corruption *CorruptionNote
 	Scheduler  Scheduler
 	Throttle   Throttle
 	Filters    BloomFilters
+	Growth     Growth
 
 	dir          string
 	log          *slog.Logger
 	filesChanged chan struct{} // capacity 1; has a token for Tune after Pebble has added or replaced files
 
-	// Bytes of batches: committed, covered by the running flush, and on disk.
-	// Pebble's flush events write the last two, one flush at a time.
+	// These count the bytes of all batches that are committed, that the running flush covers, and that
+	// are flushed. Pebble's flush events write the last two, one flush at a time.
 	committedBytes, flushingBytes, flushedBytes atomic.Int64
+	// requestedBytes is the value of committedBytes when makeRoom requested a flush. It is zero once
+	// that flush has begun.
+	requestedBytes atomic.Int64
 
 	lastSize       atomic.Pointer[diskSize]
-	memtableFilled atomic.Int64 // in Unix nanoseconds
+	memtableFilled atomic.Int64 // see MemtableFilled; in Unix nanoseconds
 
 	fatal   func(error)
 	failure atomic.Pointer[error]
 	failed  chan struct{} // closed by Fail
 	halted  chan struct{} // closed after a failure: Pebble is blocked or still in use, and cannot be closed
 	halting sync.Once
+	closing atomic.Bool
 
 	finding     atomic.Pointer[error] // see Finding
 	failedReads atomic.Uint64
@@ -96,14 +102,14 @@ type DB struct {
 // Open checks the files in a directory and opens them, or creates a database.
 func Open(o Options) (_ *DB, err error) {
 	d := &DB{
-		Space: pebblefs.NewSpaceGuard(o.FS, o.Dir, o.Margin, o.Short), Corruption: corruption.NewNote(o.FS, o.Dir),
+		Space: NewSpaceGuard(o.FS, o.Dir, o.Margin, o.Short), Corruption: NewCorruptionNote(o.FS, o.Dir),
 		dir: o.Dir, log: o.Logger, filesChanged: make(chan struct{}, 1),
 		fatal: o.Fatal, failed: make(chan struct{}), halted: make(chan struct{}),
 	}
-	d.FS = pebblefs.Wrap(d.Space, o.Steps, d.halt)
+	d.FS = WrapFS(d.Space, o.Steps, d.halt)
 	o.FS = d.FS
-	if err := cmp.Or(corruption.CheckFiles(o.FS, o.Dir), d.Corruption.Check()); err != nil {
-		return nil, corruption.Mark(err)
+	if err := cmp.Or(CheckFiles(o.FS, o.Dir), d.Corruption.Check()); err != nil {
+		return nil, MarkCorrupt(err)
 	}
 	d.DB, err = d.openPebble(o)
 	if err != nil {
@@ -122,8 +128,9 @@ func (d *DB) openPebble(o Options) (*pebble.DB, error) {
 	opened := make(chan result, 1)
 	go func() {
 		d.Options = d.pebbleOptions(o)
+		defer d.Options.Cache.Unref() // an open Pebble has its own reference
 		d.Options.EnsureDefaults()
-		if err := pebblefs.RemoveOrphans(o.Dir, d.Options, o.Temporary); err != nil {
+		if err := RemoveOrphans(o.Dir, d.Options, o.Temporary); err != nil {
 			d.log.Warn("cannot delete unused files of the store before opening it", "cause", err)
 		}
 		release := d.Scheduler.holdWhileOpening()
@@ -138,7 +145,7 @@ func (d *DB) openPebble(o Options) (*pebble.DB, error) {
 	}()
 	select {
 	case r := <-opened:
-		return r.db, corruption.Mark(withFileNames(o, r.err))
+		return r.db, MarkCorrupt(withFileNames(o, r.err))
 	case <-d.failed:
 		return nil, d.Err()
 	}
@@ -152,7 +159,7 @@ func (d *DB) closeUnlessComplete(db *pebble.DB) error {
 		path := d.Path(blob.Physical.FileNum.String() + ".blob")
 		_, err := d.FS.Stat(path)
 		if errors.Is(err, fs.ErrNotExist) {
-			err = corruption.Missing(path)
+			err = MissingFile(path)
 		}
 		if err != nil {
 			return errors.Join(err, db.Close())
@@ -230,14 +237,14 @@ func (d *DB) noteFilesChanged() {
 // Pebble has not loaded yet.
 const statisticsDelay = 200 * time.Millisecond
 
-// Tune adapts the throttle and the use of Bloom filters whenever Pebble has changed its files.
+// Tune adapts the throttle, the caches and the use of Bloom filters whenever Pebble has changed its files.
 // It returns when stop is closed.
 func (d *DB) Tune(stop <-chan struct{}) {
 	for {
 		d.Throttle.update(d.DB)
 		d.failIfCompactionsAreStuck()
 		var again <-chan time.Time
-		if !d.Filters.update(d.DB) {
+		if !d.followTables() {
 			again = time.After(statisticsDelay)
 		}
 		select {
@@ -247,4 +254,24 @@ func (d *DB) Tune(stop <-chan struct{}) {
 			return
 		}
 	}
+}
+
+// followTables passes the tables' statistics on. It returns false if it has to be called again
+// soon, because Pebble loads those of a file some time after it has added the file.
+func (d *DB) followTables() (complete bool) {
+	levels, err := d.SSTables()
+	if err != nil {
+		return false // a file is being replaced
+	}
+	complete = true
+	var entries, bytes uint64
+	for _, t := range slices.Concat(levels...) {
+		complete = complete && t.TableStats.NumEntries > 0
+		entries, bytes = entries+t.TableStats.NumEntries, bytes+t.Size
+	}
+	d.Filters.update(levels[len(levels)-1])
+	m := d.Metrics()
+	d.Growth.update(entries, bytes+m.BlobFiles.LiveSize, complete)
+	d.Growth.resizeBlockCache(int64(m.MemTable.Size + m.MemTable.ZombieSize))
+	return complete
 }

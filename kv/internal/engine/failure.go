@@ -13,7 +13,6 @@ import (
 
 	"github.com/cleatd/cleat/internal/compressed"
 	"github.com/cleatd/cleat/kv/internal/codec"
-	"github.com/cleatd/cleat/kv/internal/corruption"
 )
 
 // Package kv exports and documents these.
@@ -28,7 +27,7 @@ var (
 // start would succeed, and the next read would stop the member again.
 func (d *DB) Fail(cause error) error {
 	cause = d.markCorrupt(cause)
-	if errors.Is(cause, corruption.ErrCorruptFile) {
+	if errors.Is(cause, ErrCorruptFile) {
 		if err := d.Corruption.Record(cause); err != nil {
 			d.log.Error("cannot record the corruption; the next start will not know of it", "cause", err)
 		}
@@ -72,7 +71,7 @@ func (d *DB) BackgroundReadFailed(cause error) error {
 		return cause
 	}
 	cause = d.markCorrupt(cause)
-	if errors.Is(cause, corruption.ErrCorruptFile) && !d.Corruption.Salvaging && d.finding.CompareAndSwap(nil, &cause) {
+	if errors.Is(cause, ErrCorruptFile) && !d.Corruption.Salvaging && d.finding.CompareAndSwap(nil, &cause) {
 		d.log.Error("a background read has found a corrupt file; check the disk", "cause", cause)
 	}
 	d.failedReads.Add(1)
@@ -93,7 +92,7 @@ func (d *DB) FailedReads() uint64 { return d.failedReads.Load() }
 // markCorrupt turns each kind of corruption into an ErrCorruptFile.
 func (d *DB) markCorrupt(cause error) error {
 	if errors.Is(cause, codec.ErrCorrupt) || errors.Is(cause, compressed.ErrCorrupt) {
-		return corruption.MarkFile(cause)
+		return MarkFile(cause)
 	}
 	return d.nameCorruptBlob(cause)
 }
@@ -105,26 +104,34 @@ func (d *DB) FailRead(cause error) error {
 	case errors.Is(cause, ErrUnreadable):
 		return cause
 	case d.Corruption.Salvaging &&
-		(errors.Is(cause, corruption.ErrCorruptFile) || errors.Is(cause, compressed.ErrCorrupt)):
+		(errors.Is(cause, ErrCorruptFile) || errors.Is(cause, compressed.ErrCorrupt)):
 		return fmt.Errorf("%w: %w", ErrUnreadable, cause)
 	}
 	return d.Fail(cause)
 }
 
-// CorruptionBackoff slows down Pebble, which reads the statistics of a corrupt table
-// again at once, for as long as the store is open.
-const CorruptionBackoff = 50 * time.Millisecond
+// BackgroundBackoff slows down Pebble, which repeats a failed flush, compaction or read of a
+// table's statistics at once, for as long as it is open. A halted one is never closed.
+const BackgroundBackoff = 50 * time.Millisecond
 
 // noteBackgroundError gets the errors of Pebble's flushes, compactions and statistics. Only
 // corruption is known to come from a read. Any other error may be that of a write.
 func (d *DB) noteBackgroundError(err error) {
 	err = fmt.Errorf("background: %w", d.nameCorruptBlob(err))
-	if !errors.Is(err, corruption.ErrCorruptFile) {
+	if errors.Is(err, ErrCorruptFile) {
+		_ = d.BackgroundReadFailed(err)
+	} else {
 		_ = d.Fail(err)
-		return
 	}
-	_ = d.BackgroundReadFailed(err)
-	time.Sleep(CorruptionBackoff)
+	if !d.closing.Load() {
+		time.Sleep(BackgroundBackoff) // Pebble has no backoff of its own, and would keep a processor busy
+	}
+}
+
+// Close closes Pebble. That waits for the statistics of all tables, so it ends the backoff first.
+func (d *DB) Close() error {
+	d.closing.Store(true)
+	return d.DB.Close()
 }
 
 // MaxCorruptSublevels is the number of L0 sublevels above which a store with a corrupt file
@@ -145,18 +152,18 @@ var numberInError = regexp.MustCompile(`pebble: file (\d+)`)
 // nameCorruptBlob turns Pebble's corruption error into an ErrCorruptFile. It adds
 // the path of a blob file, for which Pebble gives only the number.
 func (d *DB) nameCorruptBlob(err error) error {
-	if !pebble.IsCorruptionError(err) || errors.Is(err, corruption.ErrCorruptFile) {
+	if !pebble.IsCorruptionError(err) || errors.Is(err, ErrCorruptFile) {
 		return err
 	}
 	if info := pebble.ExtractDataCorruptionInfo(err); info != nil {
 		// The text of err ends with a placeholder for info.
-		return corruption.MarkFile(fmt.Errorf("corrupt file %s: %w", info.Path, info.Details))
+		return MarkFile(fmt.Errorf("corrupt file %s: %w", info.Path, info.Details))
 	}
 	corrupt := "a file in " + d.dir
 	if number := numberInError.FindStringSubmatch(err.Error()); number != nil {
 		corrupt = path.Join(d.dir, number[1]+".blob")
 	}
-	return corruption.MarkFile(fmt.Errorf("%s is corrupt: %w", corrupt, err))
+	return MarkFile(fmt.Errorf("%s is corrupt: %w", corrupt, err))
 }
 
 // halt is called on errors after which Pebble cannot continue. It blocks the

@@ -13,31 +13,22 @@ import (
 // But a file's filter is a single block: if the cache cannot hold all filters,
 // most look-ups would read one from disk, which costs ten times what it saves.
 type BloomFilters struct {
-	maxBytes int64 // of filters that the cache may hold
+	maxBytes int64 // the total size of the filters that the block cache may hold
 	keySpace byte  // see Options.KeySpace
 	tooLarge atomic.Bool
 }
 
 const filterBitsPerKey = 10
 
-// update is called after files were added or removed. It returns false if it
-// has to be called again soon, because Pebble loads a file's statistics some time
-// after it has added the file.
-func (f *BloomFilters) update(db *pebble.DB) (complete bool) {
-	levels, err := db.SSTables()
-	if err != nil {
-		return false // a file is being replaced
-	}
-	complete = true
+// update is called with the tables of the last level after files were added or removed.
+func (f *BloomFilters) update(last []pebble.SSTableInfo) {
 	bytes := uint64(0)
-	for _, t := range levels[len(levels)-1] {
+	for _, t := range last {
 		if t.Smallest.UserKey[0] == f.keySpace {
-			complete = complete && t.TableStats.NumEntries > 0
 			bytes += t.TableStats.NumEntries * filterBitsPerKey / 8
 		}
 	}
 	f.tooLarge.Store(int64(bytes) > f.maxBytes)
-	return complete
 }
 
 // Useful reports whether the cache can hold the filters.

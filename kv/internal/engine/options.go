@@ -13,9 +13,6 @@ import (
 	"github.com/cockroachdb/pebble/v2/bloom"
 	"github.com/cockroachdb/pebble/v2/cockroachkvs"
 	"github.com/cockroachdb/pebble/v2/sstable"
-
-	"github.com/cleatd/cleat/kv/internal/corruption"
-	"github.com/cleatd/cleat/kv/internal/pebblefs"
 )
 
 // pebbleFormat is the format of Pebble's files. It is fixed here so that an
@@ -23,6 +20,12 @@ import (
 // them, and no older version can read them then. A newer format must wait until
 // the cluster's format rises.
 const pebbleFormat = pebble.FormatValueSeparation
+
+// blockSize is the block size of tables and blob files. Compared with Pebble's default of 4 KiB,
+// scans, snapshots and Pebble compactions need half the system calls, and a look-up is as fast.
+// Larger blocks would stall a salvage: at each read of a corrupt block Pebble searches it for a
+// flipped bit, in a time that grows with the square of its size.
+const blockSize = 8 << 10
 
 // indexBlockSize lets a table's whole index fit into one block. With Pebble's
 // default of 4 KiB, looking up a previous version read two index levels, and
@@ -43,6 +46,9 @@ func (d *DB) pebbleOptions(o Options) *pebble.Options {
 	table := min(cmp.Or(o.TableBytes, maxFileSize), maxFileSize)
 	memtable, cache := cmp.Or(o.MemtableBytes, min(2*table, 32<<20)), cmp.Or(o.CacheBytes, 64<<20)
 	d.Filters.maxBytes, d.Filters.keySpace = cache/4, o.KeySpace
+	// Pebble subtracts all memtables from the cache, including the one that it keeps for reuse.
+	d.Growth.cache, d.Growth.maxBlocks = pebble.NewCache(cache+2*memtable), cache
+	d.Growth.resizeBlockCache(0)
 	p := &pebble.Options{
 		FS:                 d.FS,
 		Comparer:           &cockroachkvs.Comparer,
@@ -51,8 +57,7 @@ func (d *DB) pebbleOptions(o Options) *pebble.Options {
 		FormatMajorVersion: pebbleFormat,
 		DisableWAL:         true, // the raft log is the write-ahead log
 
-		// Pebble subtracts all memtables, including the one that it keeps for reuse.
-		CacheSize:                   cache + 2*memtable,
+		Cache:                       d.Growth.cache,
 		MemTableSize:                uint64(memtable),
 		MemTableStopWritesThreshold: 3,
 		L0CompactionThreshold:       2 * L0CompactionFiles, // Pebble counts each file twice
@@ -87,6 +92,7 @@ func (d *DB) pebbleOptions(o Options) *pebble.Options {
 	p.Experimental.ValueSeparationPolicy = d.valueSeparation(cmp.Or(o.ValueSeparationBytes, 256))
 	for i := range p.Levels {
 		p.Levels[i].FilterPolicy = bloom.FilterPolicy(filterBitsPerKey)
+		p.Levels[i].BlockSize = blockSize
 		p.Levels[i].IndexBlockSize = indexBlockSize
 	}
 	return p
@@ -130,13 +136,13 @@ func (d *DB) noteCompactionEnd(i pebble.CompactionInfo) {
 	d.noteFilesChanged()
 	d.Space.End()
 	d.pauseIfTooLarge(i.Err)
-	if errors.Is(d.nameCorruptBlob(i.Err), corruption.ErrCorruptFile) {
+	if errors.Is(d.nameCorruptBlob(i.Err), ErrCorruptFile) {
 		d.Scheduler.backOff()
 	}
 }
 
 func (d *DB) pauseIfTooLarge(err error) {
-	if errors.Is(err, pebblefs.ErrCompactionTooLarge) {
+	if errors.Is(err, ErrCompactionTooLarge) {
 		d.log.Warn("the disk has no space for a Pebble compaction: writes are refused; "+
 			"free disk space, or delete keys and compact if the store takes it", "retry", d.Scheduler.Pause())
 	}

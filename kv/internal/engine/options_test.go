@@ -4,13 +4,11 @@ package engine
 
 import (
 	"testing"
-
-	"github.com/cleatd/cleat/kv/internal/corruption"
 )
 
 func TestTableBytes_LimitsWhatACompactionRewrites(t *testing.T) {
 	const limit = 2 << 20
-	options := (&DB{Corruption: new(corruption.Note)}).pebbleOptions
+	options := (&DB{Corruption: new(CorruptionNote)}).pebbleOptions
 	small, usual := options(Options{TableBytes: limit}), options(Options{})
 	for level, size := range small.TargetFileSizes {
 		if size > limit {

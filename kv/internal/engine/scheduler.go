@@ -16,9 +16,9 @@ import (
 // while Pebble opens or the disk lacks space for one. Pebble's own scheduler cannot be
 // paused, nor wrapped: it has no exported constructor except for tests.
 //
-// A compaction waits only while as many run as are allowed, which is at least one. So
-// the end of each one starts the next. Pebble may allow more meanwhile, because it falls
-// behind; regular checks notice that.
+// A compaction waits only while the allowed number of compactions is running, which is at least
+// one. So the end of each compaction starts the next. Pebble may raise that number meanwhile,
+// because it falls behind; periodic checks detect this.
 type Scheduler struct {
 	db pebble.DBForCompaction // set by Register, before all other calls
 
@@ -27,7 +27,7 @@ type Scheduler struct {
 	starting sync.Mutex
 
 	mu      sync.Mutex // protects what follows
-	running int        // never more than really run, or a waiting one could be forgotten
+	running int        // running compactions; if it were too high, a waiting one might never start
 	opening bool       // see holdWhileOpening
 	closed  bool
 	check   *time.Timer   // runs startWaiting

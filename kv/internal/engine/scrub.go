@@ -16,12 +16,11 @@ import (
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/cleatd/cleat/internal/ondisk"
-	"github.com/cleatd/cleat/kv/internal/corruption"
+	"github.com/cleatd/cleat/internal/filesystem"
 )
 
 // LiveFiles returns the current manifest, its tables and blob files, and Pebble's options.
-func (d *DB) LiveFiles() (files []ondisk.File, _ error) {
+func (d *DB) LiveFiles() (files []filesystem.DiskFile, _ error) {
 	var paths []string
 	if err := d.UnlessHalted(func() (err error) { paths, err = d.listedPaths(); return err }); err != nil {
 		return nil, err
@@ -32,9 +31,9 @@ func (d *DB) LiveFiles() (files []ondisk.File, _ error) {
 	}
 	for _, name := range append(paths, desc.ManifestFilename, desc.OptionsFilename) {
 		if name != "" {
-			files = append(files, ondisk.File{
+			files = append(files, filesystem.DiskFile{
 				Path:   name,
-				Verify: func(t ondisk.Throttle) error { return d.VerifyFile(name, t) },
+				Verify: func(t filesystem.Throttle) error { return d.VerifyFile(name, t) },
 			})
 		}
 	}
@@ -68,21 +67,21 @@ func (d *DB) listedPaths() (paths []string, _ error) {
 }
 
 // VerifyFile checks a file of the kind that its name has.
-func (d *DB) VerifyFile(name string, throttle ondisk.Throttle) (err error) {
+func (d *DB) VerifyFile(name string, throttle filesystem.Throttle) (err error) {
 	f, err := d.FS.Unwrap().Open(name) // d.FS would stop the store at a corrupt blob file
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
-	return ondisk.Read(f, throttle, func(r io.ReaderAt) error {
+	return filesystem.ReadFromDisk(f, throttle, func(r io.ReaderAt) error {
 		file, err := sstable.NewSimpleReadable(uncachedFile{f, r})
 		switch {
 		case err != nil:
 			return err
 		case path.Ext(name) == ".sst":
-			return corruption.VerifyTable(file, d.Options.MakeReaderOptions())
+			return VerifyTable(file, d.Options.MakeReaderOptions())
 		case path.Ext(name) == ".blob":
-			return corruption.VerifyBlobFile(file)
+			return VerifyBlobFile(file)
 		}
 		raw := make([]byte, file.Size()) // later appends may not be on the disk yet
 		if err := file.ReadAt(context.Background(), raw, 0); err != nil {
@@ -91,7 +90,7 @@ func (d *DB) VerifyFile(name string, throttle ondisk.Throttle) (err error) {
 		if strings.HasPrefix(path.Base(name), "OPTIONS") { // it has no checksum; Open makes this check
 			return d.Options.CheckCompatibility(d.dir, string(raw))
 		}
-		return corruption.VerifyManifest(raw)
+		return VerifyManifest(raw)
 	})
 }
 

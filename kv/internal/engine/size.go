@@ -3,6 +3,7 @@
 package engine
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -31,15 +32,21 @@ func (d *DB) Size() (total, inUse int64) {
 }
 
 func (d *DB) measure() (total, inUse int64) {
-	m := d.Metrics()
+	flushed, m := d.flushedBytes.Load(), d.Metrics()
+	for flushed != d.flushedBytes.Load() { // a flush has ended, and m may lack its files
+		flushed, m = d.flushedBytes.Load(), d.Metrics()
+	}
 	m.BlobFiles.Local.LiveSize = m.BlobFiles.LiveSize // Pebble counts the first from zero at each Open
-	total = int64(m.DiskSpaceUsage()) + max(d.committedBytes.Load()-d.flushedBytes.Load(), 0)
+	total = int64(m.DiskSpaceUsage()) + max(d.committedBytes.Load()-flushed, 0)
 	inUse = total - int64(m.Table.ObsoleteSize+m.Table.ZombieSize+m.BlobFiles.ObsoleteSize+m.BlobFiles.ZombieSize)
 	return total, max(inUse, 0)
 }
 
 // Commit commits a batch without a sync, and counts its bytes as unflushed.
 func (d *DB) Commit(b *pebble.Batch) error {
+	if err := d.makeRoom(b); err != nil {
+		return err
+	}
 	err := b.Commit(pebble.NoSync)
 	d.committedBytes.Add(int64(b.Len()))
 	return err
@@ -53,7 +60,8 @@ func (d *DB) MemtableFilled() time.Time { return time.Unix(0, d.memtableFilled.L
 
 // noteFlush is called when a flush begins.
 func (d *DB) noteFlush(i pebble.FlushInfo, memtableBytes int) {
-	d.flushingBytes.Store(d.committedBytes.Load())
+	// Batches have been committed since makeRoom asked for the flush, which does not cover them.
+	d.flushingBytes.Store(cmp.Or(d.requestedBytes.Swap(0), d.committedBytes.Load()))
 	if i.InputBytes > uint64(memtableBytes/2) {
 		d.memtableFilled.Store(time.Now().UnixNano())
 	}

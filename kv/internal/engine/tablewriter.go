@@ -17,7 +17,8 @@ const (
 	// tableSyncBytes are written to the disk at a time. A whole table at once
 	// would delay everybody else's writes.
 	tableSyncBytes = 512 << 10
-	// tableWriteBytes replaces Pebble's buffer, with which each block is a system call.
+	// tableWriteBytes is the size of the write buffer. With Pebble's own buffer, each block costs a
+	// system call.
 	tableWriteBytes = 256 << 10
 )
 
@@ -124,6 +125,7 @@ func (w *TableWriter) Ingest() error {
 // Replace replaces the whole content of the database by the closed tables, in one durable step.
 func (w *TableWriter) Replace() error {
 	d := w.db
+	defer d.noteFilesChanged()
 	everything := pebble.KeyRange{Start: []byte{0, 0}, End: []byte{0xff, 0}}
 	err := d.addTables(func() error {
 		d.installing.Lock()

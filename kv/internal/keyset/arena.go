@@ -25,14 +25,15 @@ type File interface {
 // block leaves about a thirtieth of its size in memory. One goroutine uses an arena, its
 // lists and its maps.
 //
-// Spilled blocks are compressed like the blocks of Pebble's tables. A delete is admitted by the
-// size of the store, and its keys may take a hundred times that if only prefixes are shared.
+// Spilled blocks are compressed like the blocks of Pebble's tables. The disk space for a delete is
+// estimated from the size of the store, but with prefix compression alone its keys may take a
+// hundred times as much.
 type Arena struct {
-	room   int // what is left of the limit
+	room   int // the bytes of memory that blocks may still use
 	create func() (File, error)
 
 	file File            // nil before the first block is spilled
-	size int64           // of the file
+	size int64           // the size of the file
 	free map[int][]int64 // the offsets of released slots, by slotSize
 	err  error
 
@@ -41,7 +42,7 @@ type Arena struct {
 
 // block is a part of a list.
 type block struct {
-	from []byte // above the keys of earlier blocks, and at most the first of this one
+	from []byte // separator: above all keys of earlier blocks, and at most this block's first key
 	data []byte // nil: it is in the file
 
 	offset int64

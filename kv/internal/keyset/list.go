@@ -29,19 +29,19 @@ import (
 //	       the length of the rest | the rest | the difference of their numbers
 type List struct {
 	arena  *Arena
-	blocks []block // the first key of each shares nothing
+	blocks []block // the first key of each block is stored whole
 	count  int
-	bytes  int // of the blocks
+	bytes  int // the total size of the blocks
 	last   []byte
-	number int64 // of last
+	number int64 // the number of the key last
 
 	open     block
 	openKeys int
 	openEnd  int // the length at which the open block is full
 }
 
-// A block ends at either limit. The first key does not count, so that long keys share
-// their prefix too.
+// A block ends at either limit. Its first key does not count towards blockBytes, so that prefix
+// compression also works for long keys.
 const (
 	keysPerBlock = 256
 	blockBytes   = 3 << 10
@@ -130,7 +130,7 @@ type Reader struct {
 
 	list   *List
 	next   int    // the block after the current one
-	rest   []byte // of the current block
+	rest   []byte // the unread part of the current block
 	buffer []byte // for blocks from the file
 
 	sought  []byte // the argument of the last SeekGE

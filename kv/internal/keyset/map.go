@@ -21,7 +21,7 @@ type Map struct {
 
 type run struct {
 	*List
-	finder *Reader // keeps its place for the next Get
+	finder *Reader // keeps its position for the next Get
 	shared bool    // it comes from AddList, so it is neither changed nor released
 }
 

@@ -5,7 +5,7 @@
 # volumes with which your members reach their backups.
 #
 # make chart rendered this file from the chart with the SHA-256
-# 4c0d5c46dd5f6d60ffef74bea265b3167788f1b3d97c914c5b30f81085db69fe
+# a8db13abc32a2073d248a847689a211ac8b96345b4ff38e5159b47cadf93349b
 
 ---
 # Source: cleat/templates/restore.yaml

@@ -8,7 +8,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/cleatd/cleat/internal/pemtext"
+	"github.com/cleatd/cleat/internal/certificate"
 )
 
 // Ring is the cluster keys of a member: the one in use and, during a rotation,
@@ -114,7 +114,10 @@ func (r Ring) Encode(credential Ring) []byte {
 // earlier key of the text or with one of credential. The error is ErrClusterKey or
 // ErrSealed.
 func Decode(text []byte, credential Ring) (Ring, error) {
-	text = pemtext.Normalize(text)
+	text, err := certificate.Check(text)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrClusterKey, err)
+	}
 	var r Ring
 	for n := 0; ; n++ {
 		var block *pem.Block
@@ -131,9 +134,6 @@ func Decode(text []byte, credential Ring) (Ring, error) {
 			return nil, err
 		}
 		r = r.with(k)
-	}
-	if len(r) == 0 {
-		return nil, fmt.Errorf("%w: it has no %q block", ErrClusterKey, clusterKeyType)
 	}
 	if len(bytes.TrimSpace(text)) > 0 {
 		return nil, fmt.Errorf("%w: unexpected text after the keys", ErrClusterKey)

@@ -63,12 +63,6 @@ const (
 	MinTTL = time.Second
 	// MaxTTL is a leap year.
 	MaxTTL = 366 * 24 * time.Hour
-
-	// MaxClockDifference is the largest accepted difference between the clocks of a
-	// member and a joining machine.
-	MaxClockDifference = 5 * time.Minute
-	// Backdate makes new certificates valid on machines whose clocks are behind.
-	Backdate = MaxClockDifference + time.Minute
 )
 
 // Templates contain every field of a certificate. A request cannot add others.

@@ -17,8 +17,8 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/internal/backoff"
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/pki/internal/ledger"
-	"github.com/cleatd/cleat/pki/internal/profile"
 	"github.com/cleatd/cleat/pki/internal/stepdb"
 )
 
@@ -131,7 +131,7 @@ func awaitCRL(ctx context.Context, due time.Time, revoked, issuer, removed <-cha
 // isFresh reports whether a list that is due at a time is valid and not due yet. It is not
 // valid if it was signed before the clock was set back.
 func isFresh(now, due time.Time) bool {
-	return now.Before(due) && due.Sub(now) <= profile.Backdate+crlInterval
+	return now.Before(due) && due.Sub(now) <= certificate.Backdate+crlInterval
 }
 
 // Update publishes the lists that are outdated, and returns when the next one is due.
@@ -186,7 +186,7 @@ func (p *Publisher) entries(ctx context.Context) (map[string][]x509.RevocationLi
 			by = hex.EncodeToString(leaf.AuthorityKeyId)
 		}
 		out[by] = append(out[by], x509.RevocationListEntry{ // no later than the list, which is backdated, too
-			SerialNumber: serial, RevocationTime: r.RevokedAt.Add(-profile.Backdate).UTC().Truncate(time.Second), ReasonCode: r.ReasonCode,
+			SerialNumber: serial, RevocationTime: r.RevokedAt.Add(-certificate.Backdate).UTC().Truncate(time.Second), ReasonCode: r.ReasonCode,
 		})
 	}
 	for _, entries := range out {
@@ -213,13 +213,13 @@ func (p *Publisher) publish(ctx context.Context, i Issuer, entries []x509.Revoca
 		if err != nil {
 			return time.Time{}, fmt.Errorf("the list in the ledger: %w", err)
 		}
-		if old := last.ThisUpdate.Add(profile.Backdate + crlInterval); isFresh(now, old) && sameEntries(last.RevokedCertificateEntries, entries) {
+		if old := last.ThisUpdate.Add(certificate.Backdate + crlInterval); isFresh(now, old) && sameEntries(last.RevokedCertificateEntries, entries) {
 			return old, nil
 		}
 		number.Add(last.Number, number)
 	}
 	der, err := x509.CreateRevocationList(rand.Reader, &x509.RevocationList{
-		Number: number, ThisUpdate: now.Add(-profile.Backdate), NextUpdate: now.Add(crlLifetime), RevokedCertificateEntries: entries,
+		Number: number, ThisUpdate: now.Add(-certificate.Backdate), NextUpdate: now.Add(crlLifetime), RevokedCertificateEntries: entries,
 	}, i.Certificate, i.Signer)
 	if err != nil {
 		return time.Time{}, fmt.Errorf("sign list %d: %w", number, err)

@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cleatd/cleat/internal/testsupport/testca"
 	"github.com/cleatd/cleat/pki/internal/ledger"
+	"github.com/cleatd/cleat/test/support/testca"
 )
 
 // Releases of Go refuse certificates that earlier ones parsed, such as those with a negative

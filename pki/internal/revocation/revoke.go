@@ -15,6 +15,7 @@ import (
 
 	"github.com/smallstep/certificates/db"
 
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/pki/audit"
 	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/profile"
@@ -170,7 +171,7 @@ func (g *Registry) revokeAll(
 		if err != nil {
 			return nil, changed, err
 		}
-		certs = unexpired(certs, g.confirmed(time.Now()).Add(-profile.MaxClockDifference))
+		certs = unexpired(certs, g.confirmed(time.Now()).Add(-certificate.MaxClockDifference))
 		complete := true
 		for batch := range slices.Chunk(certs, batchSize) {
 			n, done, err := g.revoke(ctx, batch, why)

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/profile"
 )
@@ -36,7 +37,7 @@ func grantKey(id string) []byte {
 
 // IndexGrant returns the operation that lets the revocation of a name find a grant.
 func IndexGrant(name, id string, expires time.Time) ledger.Op {
-	expires = expires.Add(profile.MaxClockDifference).UTC()
+	expires = expires.Add(certificate.MaxClockDifference).UTC()
 	return ledger.Op{
 		Bucket: GrantsBucket, Key: append([]byte(name+"\x00"), grantKey(id)...),
 		Value: []byte(expires.Format(time.RFC3339)), Expires: expires,
@@ -60,7 +61,7 @@ func SpendGrant(ctx context.Context, l ledger.Ledger, id string, expires time.Ti
 	}
 	return ledger.Op{
 		Bucket: SpentBucket, Key: grantKey(id), Value: []byte(profile.FormatTime(time.Now())),
-		If: ledger.Absent, Expires: expires.Add(profile.MaxClockDifference),
+		If: ledger.Absent, Expires: expires.Add(certificate.MaxClockDifference),
 	}, nil
 }
 

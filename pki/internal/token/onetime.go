@@ -21,6 +21,7 @@ import (
 
 	"go.step.sm/crypto/jose"
 
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/pki/audit"
 	"github.com/cleatd/cleat/pki/internal/clusterkey"
 	"github.com/cleatd/cleat/pki/internal/ledger"
@@ -182,9 +183,9 @@ func (o *OneTime) Verify(token, path string) (OneTimeToken, error) {
 	switch {
 	case now.After(out.expires):
 		return out, fmt.Errorf("%w at %s, it is %s", ErrTokenExpired, profile.FormatTime(out.expires), profile.FormatTime(now))
-	case claims.NotBefore != nil && claims.NotBefore.Time().After(now.Add(profile.MaxClockDifference)):
+	case claims.NotBefore != nil && claims.NotBefore.Time().After(now.Add(certificate.MaxClockDifference)):
 		return out, fmt.Errorf("%w: the token is valid from %s, here it is %s", ErrClock, profile.FormatTime(claims.NotBefore.Time()), profile.FormatTime(now))
-	case out.expires.After(now.Add(maxTokenTTL + profile.MaxClockDifference)):
+	case out.expires.After(now.Add(maxTokenTTL + certificate.MaxClockDifference)):
 		return out, fmt.Errorf("%w: it is valid until %s, longer than %v", ErrTokenFormat, profile.FormatTime(out.expires), maxTokenTTL)
 	}
 	return out, nil

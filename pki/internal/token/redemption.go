@@ -12,6 +12,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cleatd/cleat/internal/certificate"
 	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/pki/internal/ledger"
 	"github.com/cleatd/cleat/pki/internal/profile"
@@ -76,7 +77,7 @@ func (t *Table) checkRedemption(r Redemption, now time.Time) error {
 	if err := CheckRoot(r.Token, t.ca.Roots()); err != nil {
 		return err
 	}
-	if difference := r.Time.Sub(now); difference.Abs() > profile.MaxClockDifference {
+	if difference := r.Time.Sub(now); difference.Abs() > certificate.MaxClockDifference {
 		return fmt.Errorf("%w: it is %s on the requesting machine, and %s here; set the clocks, then try again",
 			ErrClock, profile.FormatTime(r.Time), profile.FormatTime(now))
 	}
@@ -103,7 +104,7 @@ func (r *tokenRecord) redeem(by Redemption, now time.Time) (member uint64, err e
 		return 0, fmt.Errorf("%w at %s, it is %s",
 			ErrTokenExpired, profile.FormatTime(r.Expires), profile.FormatTime(now))
 	}
-	if r.Created.Sub(now) > profile.MaxClockDifference { // it would outlive its TTL by as much
+	if r.Created.Sub(now) > certificate.MaxClockDifference { // it would outlive its TTL by as much
 		err := fmt.Errorf("%w: the token was created at %s, here it is %s; create another one",
 			ErrClock, profile.FormatTime(r.Created), profile.FormatTime(now))
 		return 0, reason.Wrap(reason.TokenFromFuture, err)

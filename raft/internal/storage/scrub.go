@@ -12,18 +12,18 @@ import (
 
 	hraft "github.com/hashicorp/raft"
 
-	"github.com/cleatd/cleat/internal/ondisk"
+	"github.com/cleatd/cleat/internal/filesystem"
 	"github.com/cleatd/cleat/raft/logstore"
 )
 
 // fileStore is a store of package logstore. verify checks the entries of a log
 // whose file has no checksums for them.
 type fileStore interface {
-	LiveFiles(verify func(index uint64, l *hraft.Log) error) []ondisk.File
+	LiveFiles(verify func(index uint64, l *hraft.Log) error) []filesystem.DiskFile
 }
 
 // LiveFiles returns the files that a start or a read depends on now.
-func (s *Store) LiveFiles() (files []ondisk.File) {
+func (s *Store) LiveFiles() (files []filesystem.DiskFile) {
 	if s.voteFiles != nil {
 		files = s.voteFiles.LiveFiles(nil)
 	}
@@ -33,13 +33,13 @@ func (s *Store) LiveFiles() (files []ondisk.File) {
 	}
 	if p := s.Snapshots.Newest(); p.Index > 0 { // it changes before the previous file is removed
 		path := filepath.Join(s.Snapshots.dir, NewSnapshotMeta(p.Index, p.Term, hraft.Configuration{}, 0).ID+snapshotSuffix)
-		files = append(files, ondisk.File{
+		files = append(files, filesystem.DiskFile{
 			Path:   path,
-			Verify: func(t ondisk.Throttle) error { return s.verifySnapshot(path, t) },
+			Verify: func(t filesystem.Throttle) error { return s.verifySnapshot(path, t) },
 		})
 	}
 	if path := s.Installation.donePath; exists(s.config.Disk, path) {
-		files = append(files, ondisk.File{Path: path, Verify: func(t ondisk.Throttle) error {
+		files = append(files, filesystem.DiskFile{Path: path, Verify: func(t filesystem.Throttle) error {
 			if err := s.verifySnapshot(path, t); !errors.Is(err, fs.ErrNotExist) { // each installation uses the name again
 				return err
 			}
@@ -70,12 +70,12 @@ func (r *Log) locate(index uint64, err error) error {
 	return err
 }
 
-func (s *Store) verifySnapshot(path string, throttle ondisk.Throttle) error {
+func (s *Store) verifySnapshot(path string, throttle filesystem.Throttle) error {
 	f, err := s.config.Disk.OpenReader(filepath.Split(path))
 	if err != nil {
 		return err
 	}
-	return errors.Join(ondisk.Read(f, throttle, func(r io.ReaderAt) error {
+	return errors.Join(filesystem.ReadFromDisk(f, throttle, func(r io.ReaderAt) error {
 		data, err := io.ReadAll(io.NewSectionReader(r, 0, math.MaxInt64))
 		if err == nil {
 			_, err = decodeSnapshot(data)

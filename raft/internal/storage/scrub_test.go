@@ -17,7 +17,7 @@ import (
 
 	hraft "github.com/hashicorp/raft"
 
-	"github.com/cleatd/cleat/internal/ondisk"
+	"github.com/cleatd/cleat/internal/filesystem"
 	"github.com/cleatd/cleat/raft/logstore"
 )
 
@@ -157,7 +157,7 @@ func scrubUntilDone(ctx context.Context, t *testing.T, s *Store) {
 		last = ctx.Err() != nil
 		for _, f := range s.LiveFiles() {
 			err := f.Verify(unthrottled)
-			if err != nil && slices.ContainsFunc(s.LiveFiles(), func(g ondisk.File) bool { return g.Path == f.Path }) {
+			if err != nil && slices.ContainsFunc(s.LiveFiles(), func(g filesystem.DiskFile) bool { return g.Path == f.Path }) {
 				t.Errorf("%s: %v", f.Path, err)
 			}
 		}

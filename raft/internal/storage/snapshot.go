@@ -16,7 +16,6 @@ import (
 
 	hraft "github.com/hashicorp/raft"
 
-	"github.com/cleatd/cleat/raft/internal/codec"
 	"github.com/cleatd/cleat/raft/logstore"
 )
 
@@ -231,12 +230,12 @@ const snapshotVersion = 1
 var errSnapshotCorrupt = errors.New("corrupt")
 
 func encodeSnapshot(m *hraft.SnapshotMeta) []byte {
-	data := codec.AppendUvarints([]byte{snapshotVersion},
+	data := AppendUvarints([]byte{snapshotVersion},
 		m.Index, m.Term, m.ConfigurationIndex, uint64(len(m.Configuration.Servers)))
 	for _, server := range m.Configuration.Servers {
-		data = codec.AppendUvarints(data, uint64(server.Suffrage))
-		data = codec.AppendText(data, string(server.ID))
-		data = codec.AppendText(data, string(server.Address))
+		data = AppendUvarints(data, uint64(server.Suffrage))
+		data = AppendText(data, string(server.ID))
+		data = AppendText(data, string(server.Address))
 	}
 	return binary.LittleEndian.AppendUint32(data, crc32.Checksum(data, crcTable))
 }
@@ -248,7 +247,7 @@ func decodeSnapshot(data []byte) (*hraft.SnapshotMeta, error) {
 	if data[0] > snapshotVersion {
 		return nil, FormatError("it", data[0], snapshotVersion)
 	}
-	r := codec.Decoder{Rest: data[1 : len(data)-4]}
+	r := Decoder{Rest: data[1 : len(data)-4]}
 	m := &hraft.SnapshotMeta{Version: 1, Index: r.Uvarint(), Term: r.Uvarint(), ConfigurationIndex: r.Uvarint()}
 	for range r.Uvarint() {
 		m.Configuration.Servers = append(m.Configuration.Servers, hraft.Server{

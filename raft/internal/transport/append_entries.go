@@ -13,7 +13,7 @@ import (
 
 	hraft "github.com/hashicorp/raft"
 
-	"github.com/cleatd/cleat/raft/internal/codec"
+	"github.com/cleatd/cleat/raft/internal/storage"
 )
 
 // The encoding of a stream of entries. Integers are uvarints, and texts have
@@ -48,7 +48,7 @@ const maxEntries = 1 << 12
 
 func appendHeader(to []byte, h hraft.RPCHeader) []byte {
 	to = binary.AppendVarint(to, int64(h.ProtocolVersion))
-	return codec.AppendText(codec.AppendText(to, h.ID), h.Addr)
+	return storage.AppendText(storage.AppendText(to, h.ID), h.Addr)
 }
 
 // encodeEntries appends a request with its length in front.
@@ -58,14 +58,14 @@ func encodeEntries(to []byte, r *hraft.AppendEntriesRequest) []byte {
 		size += fieldBytes + len(l.Data)
 	}
 	to = appendHeader(append(slices.Grow(to, size), 0, 0, 0, 0), r.RPCHeader)
-	to = codec.AppendUvarints(to, r.Term, r.PrevLogEntry, r.PrevLogTerm, r.LeaderCommitIndex, uint64(len(r.Entries)))
+	to = storage.AppendUvarints(to, r.Term, r.PrevLogEntry, r.PrevLogTerm, r.LeaderCommitIndex, uint64(len(r.Entries)))
 	for _, l := range r.Entries {
-		to = append(codec.AppendUvarints(to, l.Index, l.Term), byte(l.Type))
+		to = append(storage.AppendUvarints(to, l.Index, l.Term), byte(l.Type))
 		appended := int64(0)
 		if !l.AppendedAt.IsZero() {
 			appended = l.AppendedAt.UnixNano()
 		}
-		to = codec.AppendText(binary.AppendVarint(to, appended), l.Data)
+		to = storage.AppendText(binary.AppendVarint(to, appended), l.Data)
 	}
 	return putLength(to, at)
 }
@@ -78,12 +78,12 @@ func putLength(to []byte, at int) []byte {
 // decodeEntries decodes a request without its length. The entries share the
 // message's memory.
 func decodeEntries(message []byte) (*hraft.AppendEntriesRequest, error) {
-	r := codec.Decoder{Rest: message}
+	r := storage.Decoder{Rest: message}
 	a := &hraft.AppendEntriesRequest{RPCHeader: decodeHeader(&r)}
 	a.Term, a.PrevLogEntry, a.PrevLogTerm, a.LeaderCommitIndex = r.Uvarint(), r.Uvarint(), r.Uvarint(), r.Uvarint()
 	count := r.Uvarint()
 	if r.Bad || count > maxEntries {
-		return nil, codec.ErrMessage
+		return nil, storage.ErrMessage
 	}
 	logs := make([]hraft.Log, count)
 	a.Entries = make([]*hraft.Log, count)
@@ -97,7 +97,7 @@ func decodeEntries(message []byte) (*hraft.AppendEntriesRequest, error) {
 		a.Entries[i] = l
 	}
 	if r.Bad || len(r.Rest) != 0 {
-		return nil, codec.ErrMessage
+		return nil, storage.ErrMessage
 	}
 	return a, nil
 }
@@ -106,7 +106,7 @@ func decodeEntries(message []byte) (*hraft.AppendEntriesRequest, error) {
 func encodeEntriesResponse(to []byte, a *hraft.AppendEntriesResponse, cause error) []byte {
 	at := len(to)
 	to = appendHeader(append(to, 0, 0, 0, 0), a.RPCHeader)
-	to = codec.AppendUvarints(to, a.Term, a.LastLog)
+	to = storage.AppendUvarints(to, a.Term, a.LastLog)
 	flags, text := byte(0), ""
 	if a.Success {
 		flags |= responseSuccess
@@ -117,20 +117,20 @@ func encodeEntriesResponse(to []byte, a *hraft.AppendEntriesResponse, cause erro
 	if cause != nil {
 		text = cause.Error()
 	}
-	return putLength(codec.AppendText(append(to, flags), text), at)
+	return putLength(storage.AppendText(append(to, flags), text), at)
 }
 
 // decodeEntriesResponse fills in a response, and returns the error of the other
 // member.
 func decodeEntriesResponse(message []byte, a *hraft.AppendEntriesResponse) error {
-	r := codec.Decoder{Rest: message}
+	r := storage.Decoder{Rest: message}
 	a.RPCHeader = decodeHeader(&r)
 	a.Term, a.LastLog = r.Uvarint(), r.Uvarint()
 	flags, text := r.Byte(), r.Text()
 	a.Success, a.NoRetryBackoff = flags&responseSuccess != 0, flags&responseNoBackoff != 0
 	switch {
 	case r.Bad || len(r.Rest) != 0:
-		return codec.ErrMessage
+		return storage.ErrMessage
 	case text != "":
 		return errors.New(text)
 	}
@@ -162,7 +162,7 @@ func readMessage(from *bufio.Reader, limit int, partial func()) ([]byte, error) 
 	return message, nil
 }
 
-func decodeHeader(d *codec.Decoder) hraft.RPCHeader {
+func decodeHeader(d *storage.Decoder) hraft.RPCHeader {
 	h := hraft.RPCHeader{ProtocolVersion: hraft.ProtocolVersion(d.Varint())}
 	h.ID, h.Addr = d.Bytes(), d.Bytes()
 	return h

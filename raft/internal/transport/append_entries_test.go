@@ -13,7 +13,6 @@ import (
 
 	hraft "github.com/hashicorp/raft"
 
-	"github.com/cleatd/cleat/raft/internal/codec"
 	"github.com/cleatd/cleat/raft/internal/storage"
 )
 
@@ -81,7 +80,7 @@ func FuzzAppendEntries(f *testing.F) {
 			}
 		}
 		var a, again hraft.AppendEntriesResponse
-		if cause := decodeEntriesResponse(data, &a); !errors.Is(cause, codec.ErrMessage) {
+		if cause := decodeEntriesResponse(data, &a); !errors.Is(cause, storage.ErrMessage) {
 			if same := decodeEntriesResponse(encodeEntriesResponse(nil, &a, cause)[4:], &again); !reflect.DeepEqual(a, again) || (same == nil) != (cause == nil) {
 				t.Fatalf("%+v, %v became %+v, %v", a, cause, again, same)
 			}
@@ -94,7 +93,7 @@ func TestAppendEntries_LimitsTheirNumber(t *testing.T) {
 	for range maxEntries + 1 {
 		r.Entries = append(r.Entries, &hraft.Log{})
 	}
-	if _, err := decodeEntries(encodeEntries(nil, r)[4:]); !errors.Is(err, codec.ErrMessage) || !strings.Contains(err.Error(), "corrupt") {
+	if _, err := decodeEntries(encodeEntries(nil, r)[4:]); !errors.Is(err, storage.ErrMessage) || !strings.Contains(err.Error(), "corrupt") {
 		t.Errorf("err %v", err)
 	}
 }

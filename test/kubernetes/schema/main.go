@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Schema prints ctl/internal/kubevalue/schema.txt: the field names, numbers and types of
+// Schema prints ctl/kube/schema.txt: the field names, numbers and types of
 // the kinds in this module's version of k8s.io/api. It reads their Go source, so it finds
 // new API groups without a list of imports.
 //
@@ -8,7 +8,7 @@
 // make build.
 package main
 
-//go:generate sh -c "go run . >../../../ctl/internal/kubevalue/schema.txt"
+//go:generate sh -c "go run . >../../../ctl/kube/schema.txt"
 
 import (
 	"encoding/json"
@@ -37,7 +37,7 @@ var unstored = []string{
 	"admission/", "apidiscovery/", "apps/v1beta", "authentication/", "authorization/", "extensions/", "imagepolicy/",
 }
 
-// builtin names the types that have their own JSON encoding, which kubevalue implements.
+// builtin names the types that have their own JSON encoding, which ctl/kube implements.
 var builtin = map[string]string{
 	"meta/v1.Time": "time", "meta/v1.MicroTime": "microtime",
 	"meta/v1.FieldsV1": "json", "pkg/runtime.RawExtension": "json",

@@ -34,7 +34,7 @@ import (
 
 const (
 	bin        = "../../../bin/"
-	schemaFile = "../../../ctl/internal/kubevalue/schema.txt"
+	schemaFile = "../../../ctl/kube/schema.txt"
 )
 
 func TestSchemaIsCurrent(t *testing.T) {

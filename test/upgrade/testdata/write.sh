@@ -102,7 +102,7 @@ snapshot() {
 	head -c 1400000 /dev/zero | tr '\0' z >"$work/zeros"
 	for _ in $(seq 26); do ctl put zeros <"$work/zeros"; done
 	ctl del zeros
-	until [[ $(curl -sf --unix-socket "$work/cleat.sock" http://cleat/metrics) =~ cleat_raft_labels_total\ [1-9] ]]; do sleep 0.1; done
+	until [[ $(curl -sf --unix-socket "$work/cleat.sock" http://cleat/metrics) =~ cleat_raft_(labels|snapshots)_total\ [1-9] ]]; do sleep 0.1; done
 	first=$(revision)
 	ctl compaction "$first"
 }
@@ -131,7 +131,9 @@ for log in wal boltdb; do
 	certificates
 	login
 	[ "$2" -lt 7 ] || compressible | ctl put --lease="$lease" long-in-table
+	[ "$2" -lt 12 ] || seq 300 | ctl put --lease="$lease" large-in-table
 	snapshot
+	[ "$2" -lt 12 ] || seq 301 | ctl put large-in-log
 	[ "$2" -lt 7 ] || compressible | ctl put long-in-log
 	[ "$2" -lt 8 ] || outside_put
 	revisions late
@@ -147,6 +149,7 @@ for log in wal boltdb; do
 
 	for r in $(seq "$first" "$(revision)"); do record -w json get k --prefix --rev "$r"; done
 	record -w json get l --prefix
+	[ "$2" -lt 12 ] || record -w json get l --prefix --keys-only
 	record -w json lease list
 	record -w json lease timetolive "$lease" --keys
 	for user in root alice bob; do record -w json user get "$user"; done

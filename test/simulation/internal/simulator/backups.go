@@ -17,10 +17,10 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/cleatd/cleat/backup"
-	"github.com/cleatd/cleat/backup/archive"
-	"github.com/cleatd/cleat/backup/file"
 	"github.com/cleatd/cleat/daemon/settings"
+	"github.com/cleatd/cleat/internal/backup"
+	"github.com/cleatd/cleat/internal/backup/archive"
+	"github.com/cleatd/cleat/internal/backup/file"
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 	"github.com/cleatd/cleat/test/simulation/internal/workload"
 )

@@ -13,8 +13,8 @@ import (
 	"filippo.io/age"
 
 	"github.com/cleatd/cleat/daemon/settings"
-	"github.com/cleatd/cleat/internal/testsupport/testage"
 	"github.com/cleatd/cleat/test/simulation/internal/host"
+	"github.com/cleatd/cleat/test/support/testage"
 )
 
 const (

@@ -15,8 +15,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/daemon"
+	"github.com/cleatd/cleat/internal/state"
 	"github.com/cleatd/cleat/kv"
-	"github.com/cleatd/cleat/state"
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 	"github.com/cleatd/cleat/test/simulation/internal/workload"
 )

@@ -16,8 +16,8 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"github.com/cleatd/cleat/internal/state"
 	"github.com/cleatd/cleat/raft"
-	"github.com/cleatd/cleat/state"
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 	"github.com/cleatd/cleat/test/simulation/internal/workload"
 )

@@ -19,9 +19,9 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/cleatd/cleat/internal/hexid"
+	"github.com/cleatd/cleat/internal/state"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
-	"github.com/cleatd/cleat/state"
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
@@ -42,9 +42,6 @@ var corruptionStates = []string{stateCorruptAlarm, stateDiverged, stateDisputed,
 var corruptKey = []byte("simulator/corrupt")
 
 const otherValue = "only here"
-
-// fencedExpiryFormat is the format from which no lease expires under the alarm.
-const fencedExpiryFormat = 6
 
 // tie follows a pass that compared only two members, because it had skipped the others.
 // Its alarm names nobody. While that stands, only the leader's log names the minority.
@@ -156,7 +153,7 @@ func (c *cluster) checkCorruptionAlarm() {
 		if !slices.Equal(alarms, []state.Alarm{want}) {
 			c.failf(ruleAlarm, "%s has the alarms %+v; want %+v", m, alarms, want)
 		}
-		if _, exists := s.Leases().Lookup(lease); lease != 0 && !exists && s.Format() >= fencedExpiryFormat {
+		if _, exists := s.Leases().Lookup(lease); lease != 0 && !exists {
 			c.failf(ruleFrozen, "%s has expired lease %x", m, lease)
 		}
 	}

@@ -14,7 +14,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/grpc"
 
-	"github.com/cleatd/cleat/api/recipe"
+	"github.com/cleatd/cleat/daemon/api/recipe"
 )
 
 // Two applications live through all disasters of a run, and remember revisions: a watcher with a

@@ -13,8 +13,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cleatd/cleat/backup/archive"
 	"github.com/cleatd/cleat/daemon"
+	"github.com/cleatd/cleat/internal/backup/archive"
 )
 
 const (

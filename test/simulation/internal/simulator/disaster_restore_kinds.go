@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/daemon"
-	"github.com/cleatd/cleat/state"
+	"github.com/cleatd/cleat/internal/state"
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 

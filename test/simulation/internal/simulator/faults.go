@@ -131,8 +131,8 @@ func delay(i *injection) func() {
 		Packages: pick(i.dice,
 			[]string{module + "raft", "github.com/hashicorp/raft"},
 			[]string{module + "raft"},
-			[]string{module + "kv", module + "state", module + "watch", module + "lease"},
-			[]string{module + "api", module + "agent", module + "watch", module + "daemon", module + "peer"}),
+			[]string{module + "kv", module + "internal/state", module + "watch", module + "lease"},
+			[]string{module + "watch", module + "daemon", module + "internal/peer"}),
 	}
 	d.Chance = pick(i.dice, 0.5, 0.1, 0.02)
 	machines := []*machine{i.machine}
@@ -179,7 +179,8 @@ func (i *injection) stall(m *machine, f host.DiskFault) func() {
 	return together(m.Disk.Inject(f), m.excuse(isLate))
 }
 
-// failDisk makes all writes fail, or only the syncs, or one of them, so that the member ends. The operator starts it again.
+// failDisk makes all writes fail, or only the syncs, or one of them, so that the member ends. The
+// operator starts it again.
 func failDisk(i *injection) func() {
 	m, cause := i.machine, pick(i.dice, syscall.EIO, syscall.ENOSPC)
 	covers := func(err error) bool { return isRestartable(err, cause) }

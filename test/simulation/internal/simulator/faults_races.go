@@ -51,8 +51,8 @@ var (
 // Delays select about one place that a request visits, so that the other goroutines
 // overtake the late one.
 var (
-	inRaft, inLease, inState = layer("raft", 10), layer("lease", 2), layer("state", 3)
-	inAPI, inAgent, inAuth   = layer("api", 8), layer("agent", 6), layer("auth", 2)
+	inRaft, inLease, inState = layer("raft", 10), layer("lease", 2), layer("internal/state", 3)
+	inAPI, inAgent, inAuth   = layer("daemon/api", 8), layer("daemon/agent", 6), layer("internal/auth", 2)
 	inKV, inKVReads          = layer("kv", 6), layer("kv/internal/engine.(*DB).NewReadIter", 1)
 	onRarePaths              = host.Delays{OneIn: 5, Chance: 1, Warmup: 20 * time.Millisecond, Longest: 3 * time.Second, Packages: []string{module + "raft", module + "lease"}}
 	// The tasks of a leader learn late that it is deposed, which raft.Node.RunAsLeader allows.
@@ -155,11 +155,11 @@ type stall struct {
 var stalls = []stall{
 	{workload.Expiries, "lease", "lease.(*Keeper)"},
 	{workload.Expiries, "lease", "lease.(*Keeper)"},
-	{workload.Grants, "", "api.(*leaseServer).leaseTimeToLive"},
-	{workload.Grants, "", "api.(*leaseServer).leaseTimeToLive"},
-	{workload.Grants, "", "api."},
-	{workload.Compactions, "kv", "api."},
-	{workload.Compactions, "kv/internal/engine.(*DB).NewReadIter", "api."},
+	{workload.Grants, "", "daemon/api.(*leaseServer).leaseTimeToLive"},
+	{workload.Grants, "", "daemon/api.(*leaseServer).leaseTimeToLive"},
+	{workload.Grants, "", "daemon/api."},
+	{workload.Compactions, "kv", "daemon/api."},
+	{workload.Compactions, "kv/internal/engine.(*DB).NewReadIter", "daemon/api."},
 }
 
 // stallRequests is a race under one leader, whose clocks then decide when leases expire.
@@ -180,12 +180,12 @@ func (i *injection) stallRequests(over <-chan struct{}) {
 
 // overtakings have topics that order their requests themselves, so few rounds are enough.
 var overtakings = []stall{
-	{workload.ColdKeys, "kv", "api."},
-	{workload.Deadlines, "api", "api."},
-	{workload.Inspections, "", "api.(*leaseServer).readList"},
+	{workload.ColdKeys, "kv", "daemon/api."},
+	{workload.Deadlines, "daemon/api", "daemon/api."},
+	{workload.Inspections, "", "daemon/api.(*leaseServer).readList"},
 	{workload.Commits, "kv", "kv.(*Batch).Commit"},
-	{workload.Regrants, "state", "state.(*Machine).Apply"},
-	{workload.Origins, "", "state.(*Origins)"},
+	{workload.Regrants, "internal/state", "internal/state.(*Machine).Apply"},
+	{workload.Origins, "", "internal/state.(*Origins)"},
 }
 
 // overtakeRequests takes turns among the overtakings, while responses reach agents late.

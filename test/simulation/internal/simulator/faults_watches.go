@@ -39,18 +39,18 @@ var delayReaders = &kind{"delayed readers", 1, func(i *injection) func() {
 		if !m.process.Running() {
 			return nothing
 		}
-		hub, streams, store := module+"watch.", module+"api.(*watchStream)", module+"kv"
+		hub, streams, store := module+"watch.", module+"daemon/api.(*watchStream)", module+"kv"
 		d := pick(i.dice,
 			host.Delays{Packages: []string{hub}},
 			host.Delays{Packages: []string{streams}},
 			host.Delays{Packages: []string{store}},
 			// Writes overtake these reads.
-			host.Delays{Packages: []string{store}, Callers: []string{hub, module + "api."}},
+			host.Delays{Packages: []string{store}, Callers: []string{hub, module + "daemon/api."}},
 			host.Delays{Packages: []string{store}, Callers: []string{streams}},
 			host.Delays{Packages: []string{store, streams}, Callers: []string{streams}},
 		)
 		if m.role == agent {
-			d = host.Delays{Packages: []string{module + pick(i.dice, "agent/proxy.", "agent/proxy.(*watchStream)")}}
+			d = host.Delays{Packages: []string{module + "daemon/agent/proxy." + pick(i.dice, "", "(*watchStream)")}}
 		}
 		d.Salt, d.OneIn, d.Chance = i.Uint64(), pick[uint64](i.dice, 2, 3, 6), pick(i.dice, 1, 0.5, 0.1)
 		d.Longest = i.duration(100*time.Millisecond, 10*time.Second)

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/admin"
-	"github.com/cleatd/cleat/state"
+	"github.com/cleatd/cleat/internal/state"
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 

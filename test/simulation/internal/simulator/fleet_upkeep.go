@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cleatd/cleat/state"
+	"github.com/cleatd/cleat/internal/state"
 )
 
 var (
@@ -22,10 +22,7 @@ var (
 func (p *plan) drawUpkeep() {
 	d := newDice(p.seed, 31)
 	if slices.Contains(p.kinds, upgradeFault) {
-		p.oldFormat = uint32(state.Format - 1 - d.IntN(4))
-		if p.learners > 1 {
-			p.oldFormat = max(p.oldFormat, state.LearnersFormat)
-		}
+		p.oldFormat = drawOldFormat(d)
 	}
 	if (slices.Contains(p.kinds, rotationFault) || slices.Contains(p.kinds, moveFault)) && d.oneIn(2) {
 		p.agents = 0 // with agents, no rotation ends and one address stays
@@ -33,6 +30,11 @@ func (p *plan) drawUpkeep() {
 	if d.oneIn(8) || p.wants("short certificates") {
 		p.certificateLife, p.drift = d.duration(8*time.Second, time.Minute).Round(time.Second), 0
 	}
+}
+
+// drawOldFormat returns a format from which a rolling upgrade is supported.
+func drawOldFormat(d dice) uint32 {
+	return uint32(state.MinFormat + d.IntN(state.Format-state.MinFormat))
 }
 
 // NewestFormat is that of the version which the machine has installed.

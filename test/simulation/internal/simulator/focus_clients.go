@@ -5,8 +5,6 @@ package main
 import (
 	"slices"
 	"time"
-
-	"github.com/cleatd/cleat/state"
 )
 
 // focusOnClients has requests race with each other and with changes of the leader. The
@@ -16,7 +14,7 @@ func focusOnClients(p *plan, d dice) {
 	s := deal(p, 1, size{3, 0, 1}, size{3, 0, 1}, size{3, 0, 1}, size{3, 1, 0}, size{3, 1, 0}, pick(d, size{3, 1, 1}, size{5, 0, 1}))
 	p.voters, p.learners, p.agents, p.idleness = s.voters, s.learners, s.agents, 4
 	p.timeout, p.drift = d.duration(600*time.Millisecond, 1300*time.Millisecond).Round(time.Millisecond), deal(p, 3, 0, 0, 0, 0, 0.1)
-	p.oldFormat = deal(p, 4, 0, 0, 0, 0, 0, uint32(state.Format-1-d.IntN(4)))
+	p.oldFormat = deal(p, 4, 0, 0, 0, 0, 0, drawOldFormat(d))
 	p.sizes.response, p.sizes.snapshot, p.sizes.segment, p.sizes.memtable = d.bytes(2<<10, 16<<10), 1<<20, 8<<10, 1<<20
 	p.logStore = deal(p, 7, "wal", "boltdb", "boltdb")
 	if p.round%2 == 1 {

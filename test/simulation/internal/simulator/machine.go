@@ -89,7 +89,7 @@ func (m *machine) flags(p *host.Process) map[string]string {
 		m.cluster.outside.configure(flags)
 	}
 	if m.role != agent && m.cluster.plan.tuning.auditLog {
-		flags["audit-log"] = filepath.Join(p.Dir, "audit.log")
+		flags["access-log"] = filepath.Join(p.Dir, "audit.log")
 	}
 	return flags
 }

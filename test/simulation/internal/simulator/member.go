@@ -11,10 +11,10 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/cleatd/cleat/auth"
+	"github.com/cleatd/cleat/internal/auth"
+	"github.com/cleatd/cleat/internal/state"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
-	"github.com/cleatd/cleat/state"
 	"github.com/cleatd/cleat/test/simulation/internal/consensus"
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 )

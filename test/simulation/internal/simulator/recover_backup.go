@@ -11,8 +11,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/cleatd/cleat/backup/archive"
-	"github.com/cleatd/cleat/daemon"
+	"github.com/cleatd/cleat/daemon/restore"
+	"github.com/cleatd/cleat/internal/backup/archive"
 	"github.com/cleatd/cleat/raft"
 )
 
@@ -28,13 +28,13 @@ func (m *machine) forceRecovery() error {
 	if end := logEndIn(output); err == nil && wasReachable && end.Index > 0 && chainBefore.Index > end.Index {
 		c.failf(ruleNewerBackup, "%s is recovered at %+v, and its chain ends at %+v", m, end, chainBefore)
 	}
-	if !says(err, daemon.IgnoreBackupFlag) {
+	if !says(err, restore.IgnoreBackupFlag) {
 		return err
 	}
 	if !m.mayBeBehindBackup(cluster, before) {
 		c.failf(ruleNewerBackup, "the log of %s ends at %+v: %v", m, before, err)
 	}
-	_, err = m.cleatctl(context.Background(), append(line, "--"+daemon.IgnoreBackupFlag)...)
+	_, err = m.cleatctl(context.Background(), append(line, "--"+restore.IgnoreBackupFlag)...)
 	return err
 }
 

@@ -13,9 +13,10 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/daemon"
+	"github.com/cleatd/cleat/daemon/restore"
+	"github.com/cleatd/cleat/internal/state"
 	"github.com/cleatd/cleat/kv"
 	"github.com/cleatd/cleat/raft"
-	"github.com/cleatd/cleat/state"
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 
@@ -232,7 +233,7 @@ func (m *machine) recoverWith(i *inspector) error {
 		o.Probe, o.Logger = i, slog.New(slog.DiscardHandler)
 		o.Config.BackupTo = "" // the command line has no targets either
 		if err == nil {
-			_, err = daemon.Recover(o, daemon.RecoverOptions{})
+			_, err = daemon.Recover(o, restore.RecoverOptions{})
 		}
 		return err
 	})

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/daemon"
+	"github.com/cleatd/cleat/daemon/restore"
 	"github.com/cleatd/cleat/raft"
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
@@ -44,7 +45,7 @@ func (m *machine) recoverUntil(dir string, write int) {
 		o.Config.DataDir = filepath.Join(p.Dir, dir)
 		o.Probe, o.Logger = (&inspector{memtable: 1 << 20}), slog.New(slog.DiscardHandler)
 		if err == nil {
-			_, err = daemon.Recover(o, daemon.RecoverOptions{IgnoreNewerBackup: true})
+			_, err = daemon.Recover(o, restore.RecoverOptions{IgnoreNewerBackup: true})
 		}
 		return err
 	})

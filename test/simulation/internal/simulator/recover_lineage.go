@@ -5,7 +5,7 @@ package main
 import (
 	"os"
 
-	"github.com/cleatd/cleat/state"
+	"github.com/cleatd/cleat/internal/state"
 )
 
 // recovered is what a recovery leaves, however often it was interrupted.

@@ -18,8 +18,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 
+	"github.com/cleatd/cleat/internal/state"
 	"github.com/cleatd/cleat/raft"
-	"github.com/cleatd/cleat/state"
 	"github.com/cleatd/cleat/test/simulation/internal/host"
 )
 

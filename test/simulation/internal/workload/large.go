@@ -11,7 +11,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/cleatd/cleat/state"
+	"github.com/cleatd/cleat/internal/state"
 )
 
 // The limits of docs/reference/limits.md.
@@ -107,7 +107,7 @@ func (w *Workload) budgetLocked(request proto.Message, result error) error {
 	if result != nil && !errors.Is(result, state.ErrReadLimit) {
 		return nil // permissions are checked first; the model must confirm the error
 	}
-	if reads := w.begin(w.newest()).reads(r); reads > maxReadBytes && w.limitsReads || reads > maxReadBytes*9/10 && errors.Is(result, state.ErrReadLimit) {
+	if reads := w.begin(w.newest()).reads(r); reads > maxReadBytes || reads > maxReadBytes*9/10 && errors.Is(result, state.ErrReadLimit) {
 		return rpctypes.ErrGRPCRequestTooManyRequests
 	}
 	return nil

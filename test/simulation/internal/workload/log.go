@@ -15,7 +15,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/cleatd/cleat/state"
+	"github.com/cleatd/cleat/internal/state"
 )
 
 // The kinds of commands, as the log stores them.
@@ -56,7 +56,6 @@ type appliedEntry struct {
 // logState is how far the model has come in the log.
 type logState struct {
 	index, term uint64
-	limitsReads bool // the cluster's format has the read budget
 	entries     map[uint64]appliedEntry
 	announced   []state.Entry            // after index: a member was about to apply them
 	announcedAt map[uint64]time.Duration // by index, until the model has the entry
@@ -74,7 +73,7 @@ func (w *Workload) Applied(m *state.Machine, entries []state.Entry, results [][]
 		return
 	}
 	index, revision, compacted, leases := m.AppliedIndex(), m.Store().Revision(), m.Store().Compacted(), m.Leases().Len()
-	limitsReads, rules := m.LimitsReads(), m.Rules()
+	rules := m.Rules()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if results == nil {
@@ -93,7 +92,6 @@ func (w *Workload) Applied(m *state.Machine, entries []state.Entry, results [][]
 		w.executeLocked(e, own)
 		w.compareResultsLocked(e.Index, own)
 	}
-	w.limitsReads = w.limitsReads || limitsReads
 	want, known := w.entries[index]
 	switch p := w.points[want.point]; {
 	case !known || index != entries[len(entries)-1].Index:

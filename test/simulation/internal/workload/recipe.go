@@ -11,7 +11,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/cleatd/cleat/api/recipe"
+	"github.com/cleatd/cleat/daemon/api/recipe"
 )
 
 // Members turn these requests into transactions, which the model gets from the log.

@@ -13,8 +13,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/cleatd/cleat/backup"
-	"github.com/cleatd/cleat/backup/file"
+	"github.com/cleatd/cleat/internal/backup"
+	"github.com/cleatd/cleat/internal/backup/file"
 )
 
 // snapshot checks the checksum and the content of a snapshot.
