@@ -10,7 +10,7 @@
 // written by commit 31eb6d5, testdata/3 by cbde841, testdata/4 by 913e5f9, testdata/5
 // by 2cc0430, testdata/6 by e4b014e, testdata/7 by bc2e46b4, testdata/8 by cf12ff6c,
 // testdata/9 by a4aa3df7, testdata/10 by 7cc5b9c7, testdata/11 by 8705b00a and testdata/12 by
-// 83045175. A new format gets a folder in the same way:
+// efbbce89. A new format gets a folder in the same way:
 //
 //	bash testdata/write.sh BIN FORMAT
 //
