@@ -41,13 +41,13 @@ const testTimeout = testprocess.Timeout
 // testMember runs a member in the process of the test. Such a test must not call
 // t.Parallel: package testing would keep its members on the heap until all tests are done.
 type testMember struct {
-	t      *testing.T
-	d      *Daemon
-	stop   context.CancelFunc
-	runErr chan error    // what Run returned
-	exited chan struct{} // closed when Run has returned
-	closed bool
-	client *clientv3.Client
+	t       *testing.T
+	d       *Daemon
+	stop    context.CancelFunc
+	runErr  chan error      // what Run returned
+	running context.Context // done when Run has returned
+	closed  bool
+	client  *clientv3.Client
 }
 
 // testOptions returns options for a member with all its files below dir.
@@ -145,9 +145,10 @@ func withoutCluster(o Options) Options {
 func runMember(t *testing.T, o Options, d *Daemon) *testMember {
 	t.Helper()
 	ctx, stop := context.WithCancel(t.Context())
-	l := &testMember{t: t, d: d, stop: stop, runErr: make(chan error, 1), exited: make(chan struct{})}
+	running, exited := context.WithCancel(context.Background())
+	l := &testMember{t: t, d: d, stop: stop, runErr: make(chan error, 1), running: running}
 	go func() {
-		defer close(l.exited)
+		defer exited()
 		l.runErr <- d.Run(ctx)
 	}()
 	t.Cleanup(l.cleanup)
@@ -173,7 +174,7 @@ func (m *testMember) shutdown() error {
 func (m *testMember) cleanup() {
 	m.stop()
 	select {
-	case <-m.exited:
+	case <-m.running.Done():
 	case <-time.After(testTimeout):
 		m.t.Error("the member still runs after its test")
 		return

@@ -16,7 +16,6 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"go.etcd.io/bbolt"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"golang.org/x/sys/unix"
 )
 
@@ -251,11 +250,7 @@ func (m *testMember) fillDisk(size int) int {
 func (m *testMember) writeUntilRefused(size int) (acknowledged int, refusal error) {
 	m.t.Helper()
 	for i := range 1 << 30 / size {
-		key, err := fmt.Sprint(i), rpctypes.ErrTimeout
-		for errors.Is(err, rpctypes.ErrTimeout) { // m.put would also wait for a member that has stopped
-			_, err = m.client.Put(testContext(m.t), key, randomValue(key, size))
-		}
-		if err != nil {
+		if err := m.put(fmt.Sprint(i), size); err != nil {
 			return i, err
 		}
 	}

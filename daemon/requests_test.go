@@ -25,8 +25,11 @@ func (o *Options) keepLeader() { o.Config.ElectionTimeout = *steadyTimeout }
 // repeat sends an idempotent request until its outcome is known. On a busy machine an
 // election can begin at any time and outlast the request timeout. A test that requires
 // every request to succeed uses m.client instead, and [Options.keepLeader].
+//
+// The request ends when Run returns. cleatd would then close its listeners, but here they stay open
+// until awaitExit, and a write behind a failed store would time out again and again.
 func (m *testMember) repeat(request func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(m.t.Context(), testTimeout)
+	ctx, cancel := context.WithTimeout(m.running, testTimeout)
 	defer cancel()
 	for {
 		err := request(ctx)
