@@ -93,7 +93,7 @@ func redial(ctx context.Context, c candidate, config *tls.Config, t turns, repor
 		if err == nil {
 			return conn, nil
 		}
-		if report != nil && ctx.Err() == nil {
+		if report != nil && !ended(ctx) {
 			report(err)
 		}
 		pause := delay.Next()
@@ -104,6 +104,13 @@ func redial(ctx context.Context, c candidate, config *tls.Config, t turns, repor
 			return dialed{}, err
 		}
 	}
+}
+
+// ended reports whether ctx is done or past its deadline. A dial compares the deadline with the
+// clock, so it can time out before ctx is done.
+func ended(ctx context.Context) bool {
+	deadline, bounded := ctx.Deadline()
+	return ctx.Err() != nil || bounded && !time.Now().Before(deadline)
 }
 
 // refusedCertificate reports whether a member has refused this client's certificate.

@@ -22,6 +22,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -352,6 +353,24 @@ func TestUpstream_SaysWhyThereIsNoMember(t *testing.T) {
 			}
 		})
 	}
+}
+
+// overdue is a context whose deadline has passed, but whose timer has not run yet.
+type overdue struct{ context.Context }
+
+func (overdue) Deadline() (time.Time, bool) { return time.Unix(1, 0), true }
+
+// Its timeout would replace the cause for which the earlier attempts have failed.
+func TestDial_ReportsNoAttemptAfterItsDeadline(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		members := []candidate{{endpoint: "https://127.0.0.1:1"}} // the dial fails before it opens a socket
+		_, err := dialNearest(overdue{ctx}, members, new(tls.Config), func(err error) { t.Errorf("it reports %v", err) })
+		if !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("got %v, want a timeout", err)
+		}
+	})
 }
 
 func TestUpstream_SaysWhenALoginIsNeeded(t *testing.T) {
