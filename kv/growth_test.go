@@ -41,9 +41,12 @@ func TestGrowth_SizesMemoryByTheStore(t *testing.T) {
 		m := s.db.Metrics()
 		return int(m.MemTable.Size), int(m.BlockCache.Size)
 	}
-	if memtableBytes, blockBytes := grow(20_000, 4<<10); memtableBytes > 8<<20 || blockBytes > 32<<20 {
-		t.Errorf("a small store has a memtable of %d bytes, and caches %d bytes of blocks", memtableBytes, blockBytes)
-	}
+	eventually(t, func() error { // the cache is resized in the background
+		if memtableBytes, blockBytes := grow(20_000, 4<<10); memtableBytes > 8<<20 || blockBytes > 32<<20 {
+			return fmt.Errorf("a small store has a memtable of %d bytes, and caches %d bytes of blocks", memtableBytes, blockBytes)
+		}
+		return nil
+	})
 	eventually(t, func() error {
 		memtableBytes, blockBytes := grow(max(keys+50_000, 550_000), 1)
 		if memtableBytes != memtable || blockBytes < blocks*3/4 {

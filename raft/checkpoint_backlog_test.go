@@ -151,7 +151,7 @@ func TestCheckpoint_IsSentOnceToAMemberThatInstallsSlowly(t *testing.T) {
 	if err := leader.AddLearner(timeout(t), 2, address(2)); err != nil {
 		t.Fatal(err)
 	}
-	<-installing
+	receive(t, installing)
 	eventually(t, func() error {
 		if leader.snapshots.backlogs.oldestOpen() > 0 {
 			return errors.New("the checkpoint is open: its token has not timed out")

@@ -53,6 +53,10 @@ func (w cachingWriter) awaitTick() {
 
 func (w cachingWriter) put(name string) {
 	w.awaitTick()
+	w.putAtOnce(name)
+}
+
+func (w cachingWriter) putAtOnce(name string) {
 	w.must(w.store.Put(w.t.Context(), "chain/"+name, strings.NewReader(name), 0))
 }
 
@@ -89,11 +93,13 @@ func TestNameCache_AWriterDoesNotReadTheDirectory(t *testing.T) {
 	for i := range others {
 		w.must(os.Link(filepath.Join(w.dir, "1"), filepath.Join(w.dir, fmt.Sprint("0-", i))))
 	}
-	last := 100
-	allocations := testing.AllocsPerRun(10, func() { // after a first run, which reads it
+	w.list("3 100") // reads it
+	w.put("3 101")
+	last := 101
+	allocations := testing.AllocsPerRun(9, func() {
 		w.list(fmt.Sprint(3, last))
 		last++
-		w.put(fmt.Sprint(3, last))
+		w.putAtOnce(fmt.Sprint(3, last)) // awaitTick allocates for as long as it waits
 	})
 	if allocations > others/4 {
 		t.Errorf("a listing and a put take %.0f allocations beside %d names", allocations, others)
