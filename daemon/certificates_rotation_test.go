@@ -127,20 +127,6 @@ func (c caClients) connectAll(members []*testMember) error {
 	return nil
 }
 
-// awaitLeaderOf waits for a leader, and returns it and another voter.
-func awaitLeaderOf(members []*testMember) (now, other *testMember) {
-	members[0].awaitStatus(func(s *admin.StatusResponse) error {
-		for n, l := range members {
-			if l.d.process.Dir.MemberID() == s.Raft.Leader {
-				now, other = l, members[(n+1)%len(members)]
-				return nil
-			}
-		}
-		return errors.New("nobody leads")
-	})
-	return now, other
-}
-
 func moveLeader(t *testing.T, members []*testMember) {
 	t.Helper()
 	_, next := awaitLeaderOf(members)

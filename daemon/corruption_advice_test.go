@@ -24,6 +24,7 @@ func startThreeWithKey(t *testing.T, change func(*Options)) []*testMember {
 	var members []*testMember
 	for _, name := range []string{"one", "two", "three"} {
 		o := anyPortOptions(t, name)
+		o.keepLeader()
 		change(&o)
 		members = append(members, startMember(t, o))
 	}
@@ -136,7 +137,9 @@ func TestCorruptionCheck_RepeatsWhileTheAlarmStands(t *testing.T) {
 	blameLast(t, members)
 	leader := members[0]
 	leader.remove(members[2])
-	replacement := startMember(t, anyPortOptions(t, "four"))
+	o := anyPortOptions(t, "four")
+	o.keepLeader()
+	replacement := startMember(t, o)
 	replacement.join(leader.invite(&admin.InviteRequest{}))
 	replacement.awaitVoter()
 	before := leader.metric("cleat_hash_comparisons_total")

@@ -99,7 +99,10 @@ func TestCorruptionCheck_NamesNobodyAfterTheCorruptMemberIsReplaced(t *testing.T
 // itself. The leader is the first.
 func startThreeUnchecked(t *testing.T) []*testMember {
 	t.Helper()
-	members := startThreeWith(t, func(o *Options) { o.Config.HashInterval = 24 * time.Hour })
+	members := startThreeWith(t, func(o *Options) {
+		o.Config.HashInterval = 24 * time.Hour
+		o.keepLeader()
+	})
 	testprocess.Eventually(t, "a leader with the newest format", func() error {
 		at := slices.IndexFunc(members, func(m *testMember) bool {
 			return m.member().consensus.node.Status().Leader == m.d.process.Dir.MemberID()

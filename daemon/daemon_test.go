@@ -213,18 +213,6 @@ func shortDir(t *testing.T) string {
 	return testprocess.MemoryDir(t)
 }
 
-// startOnCopy starts a member on a copy of another's data directory, which a
-// task that hangs may still have open.
-func startOnCopy(t *testing.T, o Options) *testMember {
-	t.Helper()
-	next := testOptions(t, shortDir(t))
-	next.Config.RaftLog = o.Config.RaftLog
-	if err := os.CopyFS(next.Config.DataDir, os.DirFS(o.Config.DataDir)); err != nil {
-		t.Fatal(err)
-	}
-	return startMember(t, next)
-}
-
 func TestSupervise_FailedTaskStopsTheMember(t *testing.T) {
 	m := startMember(t, testOptions(t, shortDir(t)))
 	broken := errors.New("broken")
@@ -350,6 +338,20 @@ func (m *testMember) awaitVoter() {
 	})
 }
 
+// awaitLeaderOf waits for a leader, and returns it and another voter.
+func awaitLeaderOf(members []*testMember) (now, other *testMember) {
+	members[0].awaitStatus(func(s *admin.StatusResponse) error {
+		for n, l := range members {
+			if l.d.process.Dir.MemberID() == s.Raft.Leader {
+				now, other = l, members[(n+1)%len(members)]
+				return nil
+			}
+		}
+		return errors.New("nobody leads")
+	})
+	return now, other
+}
+
 // takeLeadership makes a voter the leader. On a busy machine a transfer can time out.
 func (m *testMember) takeLeadership() {
 	m.t.Helper()
@@ -408,7 +410,7 @@ func TestCluster_SurvivesRestarts(t *testing.T) {
 		options[i].Config.ListenPeer = m.d.process.Listeners.Named(listen.Peer)[0].Addr().String() // where the others look
 	}
 	members[0].shutdown()
-	if _, err := members[1].client.Put(testContext(t), "k", "2"); err != nil {
+	if err := members[1].putValue("k", "2"); err != nil {
 		t.Fatalf("put with one member down: %v", err)
 	}
 	members[0] = startMember(t, options[0])

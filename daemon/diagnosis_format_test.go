@@ -95,6 +95,6 @@ func TestNewerData_InTheLogOnly(t *testing.T) {
 		}
 		return nil
 	})
-	old := copyDataDir(t, o) // as a crash would leave it
+	old := copyOptions(t, o) // as a crash would leave it
 	wantTooOld(t, old, openFails(t, old))
 }

@@ -250,7 +250,11 @@ func (m *testMember) fillDisk(size int) int {
 func (m *testMember) writeUntilRefused(size int) (acknowledged int, refusal error) {
 	m.t.Helper()
 	for i := range 1 << 30 / size {
-		if err := m.put(fmt.Sprint(i), size); err != nil {
+		err := m.put(fmt.Sprint(i), size)
+		if errors.Is(err, context.DeadlineExceeded) {
+			m.t.Fatal("the member neither accepts nor refuses a write")
+		}
+		if err != nil {
 			return i, err
 		}
 	}

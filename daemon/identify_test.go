@@ -7,7 +7,6 @@ package daemon
 import (
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -17,14 +16,6 @@ import (
 	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/test/support/testprocess"
 )
-
-// copyData copies the data directory of a stopped member.
-func copyData(t *testing.T, from, to string) {
-	t.Helper()
-	if err := os.CopyFS(to, os.DirFS(from)); err != nil {
-		t.Fatal(err)
-	}
-}
 
 // awaitKnown waits until others know how much this incarnation has applied by now.
 func (m *testMember) awaitKnown(to ...*testMember) {
@@ -89,9 +80,7 @@ func TestIdentify_CopiedMemberEnds(t *testing.T) {
 		}
 	}
 	for _, m := range members[:2] {
-		if _, err := m.client.Put(testContext(t), "k", "v"); err != nil {
-			t.Error(err)
-		}
+		m.mustPut("k", "v")
 	}
 	if got, err := original.client.Get(testContext(t), "k"); err != nil || len(got.Kvs) != 1 {
 		t.Errorf("at the original: %v, %v", got, err)
@@ -148,10 +137,7 @@ func TestIdentify_MemberThatMissedAReplacementVotes(t *testing.T) {
 	four := startMember(t, advertisedOptions(t, "four"))
 	four.join(one.invite(new(admin.InviteRequest)))
 	four.awaitVoter()
-	replaced := two.d.process.Dir.MemberID()
-	testprocess.Eventually(t, "the removal", func() error {
-		return second(one.client.MemberRemove(testContext(t), replaced))
-	})
+	one.removeOnceAllowed(two.d.process.Dir.MemberID())
 	four.mustPut("k", "before")
 	if err := one.shutdown(); err != nil {
 		t.Fatal(err)

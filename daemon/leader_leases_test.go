@@ -148,9 +148,10 @@ func TestLeaseExpiry_ThousandsOfLeases(t *testing.T) {
 // The stream stays at the follower while leadership is transferred, and while
 // the leader stops.
 func TestLeaseKeepAlive_AcrossLeaderChange(t *testing.T) {
+	const ttl = 8 // the minimum with the election timeout of leaderFirst
 	members := leaderFirst(t)
 	old, next, third := members[0], members[1], members[2]
-	lease, err := third.client.Grant(testContext(t), 6)
+	lease, err := third.client.Grant(testContext(t), ttl)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -163,7 +164,7 @@ func TestLeaseKeepAlive_AcrossLeaderChange(t *testing.T) {
 		if err := stream.Send(&pb.LeaseKeepAliveRequest{ID: int64(lease.ID)}); err != nil {
 			t.Fatal(err)
 		}
-		if r, err := stream.Recv(); err != nil || r.TTL != 6 {
+		if r, err := stream.Recv(); err != nil || r.TTL != ttl {
 			t.Fatalf("kept alive: %v, %v", r, err)
 		}
 	}
@@ -185,8 +186,8 @@ func TestLeaseKeepAlive_AcrossLeaderChange(t *testing.T) {
 	if err := next.shutdown(); err != nil {
 		t.Fatal(err)
 	}
-	for range 5 { // for longer than its TTL of six seconds
-		if r, open := <-kept; !open || r.TTL != 6 {
+	for range 5 { // for longer than its TTL
+		if r, open := <-kept; !open || r.TTL != ttl {
 			t.Fatalf("without its leader: %v", r)
 		}
 	}
@@ -233,8 +234,7 @@ func TestLeaseExpiry_NotByAFormerLeader(t *testing.T) {
 
 // Followers forward lease requests to the leader.
 func TestLease_AtAFollower(t *testing.T) {
-	members := startThree(t)
-	c := members[2].client
+	c := leaderFirst(t)[2].client
 	l, err := c.Grant(testContext(t), 100)
 	if err != nil {
 		t.Fatal(err)
@@ -254,7 +254,7 @@ func TestLease_AtAFollower(t *testing.T) {
 	if r, err := c.Get(testContext(t), "k"); err != nil || len(r.Kvs) != 0 {
 		t.Errorf("its key: %v, %v", r, err)
 	}
-	short, err := c.Grant(testContext(t), 2)
+	short, err := c.Grant(testContext(t), 8)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -62,7 +62,7 @@ func (m *testMember) restartWithFormat(newest uint32) *testMember {
 const newerFormat = state.Format + 1
 
 func TestFormat_RaisedOnceAllMembersSupportIt(t *testing.T) {
-	members := startThree(t)
+	members := startThreeWith(t, (*Options).keepLeader)
 	for i := range members {
 		members[i] = members[i].restartWithFormat(newerFormat)
 		for j, m := range members {

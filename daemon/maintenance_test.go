@@ -169,7 +169,7 @@ func TestTurn_EndsByAReleaseOrARemoval(t *testing.T) {
 	three.takeTurn()
 	holder := c.stop(2)
 	one.awaitHolder(holder)
-	testprocess.Eventually(t, "the removal", func() error { return second(one.client.MemberRemove(testContext(t), holder)) })
+	one.removeOnceAllowed(holder)
 	one.takeTurn() // two voters wait only for the turn
 	two.awaitObstacle("one has the turn")
 }
@@ -181,7 +181,7 @@ func TestTurn_WaitOutlastsTheRemovalOfAVoter(t *testing.T) {
 	check, err := one.member().admin.turns.CheckTurn(testContext(t), new(admin.CheckTurnRequest))
 	must(t, err, want(check.GetIntendedVoters(), 3))
 	holder := c.stop(2)
-	testprocess.Eventually(t, "the removal", func() error { return second(one.client.MemberRemove(testContext(t), holder)) })
+	one.removeOnceAllowed(holder)
 	testprocess.Eventually(t, "the obstacle", func() error {
 		r, err := one.member().admin.turns.TakeTurn(testContext(t), &admin.TakeTurnRequest{Id: 1, IntendedVoters: check.IntendedVoters})
 		if err != nil || r.Obstacle == "" {

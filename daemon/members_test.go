@@ -150,11 +150,9 @@ func TestMembers_AddedJoinedAndRemoved(t *testing.T) {
 }
 
 func TestMembers_LeaderTransferredAndRemoved(t *testing.T) {
-	members := startThree(t)
+	members := leaderFirst(t)
 	id := func(m *testMember) uint64 { return m.d.process.Dir.MemberID() }
-	leader := members[0].member().consensus.node.Status().Leader
-	at := slices.IndexFunc(members, func(m *testMember) bool { return id(m) == leader })
-	old, next, third := members[at], members[(at+1)%3], members[(at+2)%3]
+	old, next, third := members[0], members[1], members[2]
 	if _, err := next.client.MoveLeader(testContext(t), id(next)); !errors.Is(err, rpctypes.ErrNotLeader) {
 		t.Errorf("asked of a follower: %v", err)
 	}
@@ -333,12 +331,12 @@ func TestLearner_PromotedOnlyWhenCaughtUp(t *testing.T) {
 	two.awaitVoter()
 }
 
-// leaderFirst starts three members and returns the leader first.
+// leaderFirst starts three members that keep their leader, and returns it first.
 func leaderFirst(t *testing.T) []*testMember {
 	t.Helper()
-	members := startThree(t)
-	leader := members[0].member().consensus.node.Status().Leader
-	at := slices.IndexFunc(members, func(m *testMember) bool { return m.d.process.Dir.MemberID() == leader })
+	members := startThreeWith(t, (*Options).keepLeader)
+	leader, _ := awaitLeaderOf(members)
+	at := slices.Index(members, leader)
 	members[0], members[at] = members[at], members[0]
 	return members
 }

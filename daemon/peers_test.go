@@ -50,9 +50,7 @@ func TestMemberRemoval_ClosesConnections(t *testing.T) {
 	target.mustPut("k", "v") // makes it call the leader
 
 	began := time.Now()
-	if _, err := others[0].client.MemberRemove(testContext(t), target.d.process.Dir.MemberID()); err != nil {
-		t.Fatal(err)
-	}
+	others[0].removeID(target.d.process.Dir.MemberID())
 	removed := time.Since(began)
 	for _, link := range links {
 		_ = link.SetReadDeadline(time.Now().Add(testTimeout)) // a cut connection fails at the read
@@ -77,9 +75,7 @@ func TestMemberRemoval_ClosesConnections(t *testing.T) {
 		if _, err := other.connect(target); err == nil {
 			t.Errorf("%s can connect to it", other.d.process.Config().Name)
 		}
-		if _, err := other.client.Put(testContext(t), "k", "w"); err != nil {
-			t.Error(err)
-		}
+		other.mustPut("k", "w")
 	}
 }
 

@@ -253,16 +253,6 @@ func TestRecover_NotesTheOldMembersBeforeItForgetsThem(t *testing.T) {
 	}
 }
 
-// copyOptions returns options for a copy of a stopped member's data directory.
-func copyOptions(t *testing.T, o Options) Options {
-	t.Helper()
-	next := testOptions(t, shortDir(t))
-	if err := os.CopyFS(next.Config.DataDir, os.DirFS(o.Config.DataDir)); err != nil {
-		t.Fatal(err)
-	}
-	return next
-}
-
 // Both members have crashed, so their revisions say nothing about their logs.
 func TestRecover_ChoosesTheNewestLog(t *testing.T) {
 	members := startThree(t)

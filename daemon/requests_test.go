@@ -14,6 +14,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/cleatd/cleat/daemon/process"
+	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
 // The long default hides a short outage between members, so make long sets the product's.
@@ -80,13 +81,25 @@ func (m *testMember) checkKeys(n, size int) {
 // removeID removes a member that the quorum can do without.
 func (m *testMember) removeID(id uint64) {
 	m.t.Helper()
+	must(m.t, m.repeat(m.removal(id)))
+}
+
+// removeOnceAllowed is removeID for a removal that may be refused at first.
+func (m *testMember) removeOnceAllowed(id uint64) {
+	m.t.Helper()
+	remove := m.removal(id)
+	testprocess.Eventually(m.t, "the removal", func() error { return remove(testContext(m.t)) })
+}
+
+// removal returns a request that can be repeated after an unknown outcome.
+func (m *testMember) removal(id uint64) func(context.Context) error {
 	repeated := false
-	must(m.t, m.repeat(func(ctx context.Context) error {
+	return func(ctx context.Context) error {
 		_, err := m.client.MemberRemove(ctx, id)
 		if repeated && errors.Is(err, rpctypes.ErrMemberNotFound) {
 			return nil
 		}
 		repeated = true
 		return err
-	}))
+	}
 }
