@@ -136,10 +136,10 @@ lab: setup packages image ## install, start, upgrade, unplug and remove the pack
 	@sh packaging/dev/lab.sh '$(TAGS)' $(LAB)
 
 .PHONY: faults
-faults: setup build faulty ## break members, disks, clocks and networks for longer than `make test-all` does, and measure how long writes stop
+faults: setup build faulty versions ## break members, disks, clocks and networks for longer than `make test-all` does, and measure how long writes stop
 	CHECK=1 sh packaging/dev/run-cluster.sh
 	@$(GO_TEST) ./test/crash -run Kill_ -kills 500
-	@$(GO_TEST) -v ./test/crash -run 'Failover|RollingRestart' -failovers 50
+	@$(GO_TEST) -v ./test/crash -run 'Failover|RollingRestart|RollingUpgrade_FailsNoRequest' -failovers 50 -election-timeout 500ms
 	@$(GO_TEST) -v -timeout 0 ./test/crash -run Repair_NeedsNoOperator -corruptions 100
 	@$(GO_TEST) -v ./test/faults -for 10m
 

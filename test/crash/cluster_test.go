@@ -6,10 +6,12 @@ package crash
 
 import (
 	"crypto/tls"
+	"flag"
 	"fmt"
 	"path/filepath"
 	"slices"
 	"testing"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
@@ -36,13 +38,20 @@ type dialConfig struct {
 
 func startCluster(t *testing.T) *cluster {
 	t.Helper()
-	return startVersions(t, [3]string{})
+	return startWith(t, [3]string{}, nil, func(*cluster) {})
 }
 
-// startVersions starts a cluster in which each member runs a program of its own.
-func startVersions(t *testing.T, programs [3]string) *cluster {
+// The long default hides a short outage between members, so make faults sets the product's.
+var steadyTimeout = flag.Duration("election-timeout", 5*time.Second, "of the tests that allow no failed request")
+
+// keepLeader returns a flag that prevents the elections of a busy machine, which fail the
+// requests in progress.
+func keepLeader() string { return fmt.Sprint("--election-timeout=", *steadyTimeout) }
+
+// startSteady starts a cluster that keeps its leader, in which each member runs a program of its own.
+func startSteady(t *testing.T, programs [3]string) *cluster {
 	t.Helper()
-	return startWith(t, programs, nil, func(*cluster) {})
+	return startWith(t, programs, []string{keepLeader()}, func(*cluster) {})
 }
 
 // startWith gives all members flags, and calls prepare before the first one has others.

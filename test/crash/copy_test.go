@@ -19,7 +19,7 @@ import (
 // directory, as after cloning a disk. The copy must end and say what to do, and
 // the others must report it.
 func TestCopiedMember_EndsWhileWritesGoOn(t *testing.T) {
-	c := startCluster(t)
+	c := startSteady(t, [3]string{})
 	original := c.members[2]
 	twin := newMember(t, testcluster.Joinable("--name=m3")...)
 	if output, err := exec.Command("cp", "-a", original.DataDir(), twin.Dir).CombinedOutput(); err != nil {

@@ -42,7 +42,7 @@ func TestFailover_LosesNothing(t *testing.T) {
 // of a client may fail, on the sockets or over TLS. Watches see each change
 // once, and leases stay alive.
 func TestRollingRestart_FailsNoRequest(t *testing.T) {
-	c := startCluster(t)
+	c := startSteady(t, [3]string{})
 	w, stop := c.startWriters()
 	defer stop()
 	w.awaitWrites(t, time.Now(), 100)

@@ -32,7 +32,7 @@ var (
 // machine's memory, so with more data than maxMemory they get a share of 1 GiB. That is
 // above maxMemory, so the garbage collector does not help to keep it.
 func joinFlags() []string {
-	flags := []string{"--listen-peer=127.0.0.1:0", "--listen-ca=127.0.0.1:0", "--advertise=127.0.0.1"}
+	flags := []string{"--listen-peer=127.0.0.1:0", "--listen-ca=127.0.0.1:0", "--advertise=127.0.0.1", keepLeader()}
 	if int64(*keys)*int64(*valueBytes) > maxMemory {
 		flags = append(flags, fmt.Sprint("--memory-bytes=", 1<<30))
 	}

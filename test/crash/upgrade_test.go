@@ -33,7 +33,7 @@ func version(t *testing.T, name string) string {
 // version, and until then each can go back.
 func TestRollingUpgrade_FailsNoRequest(t *testing.T) {
 	previous, next := version(t, "previous"), version(t, "next")
-	c := startVersions(t, [3]string{previous, previous, next}) // a new version joins an old cluster
+	c := startSteady(t, [3]string{previous, previous, next}) // a new version joins an old cluster
 	w, stop := c.startWriters()
 	defer stop()
 	leave := c.startMixedClients(w)

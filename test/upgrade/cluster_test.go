@@ -42,6 +42,9 @@ func TestCluster_MigratesOnceALostMemberIsRemoved(t *testing.T) {
 			c.startWithoutThree(t, prefixes)
 			testprocess.Eventually(t, "three is removed", func() error {
 				_, err := c.hosts["one"].ctl("member", "remove", "three", "--yes")
+				if err != nil && strings.Contains(err.Error(), `no member has the name or ID "three"`) {
+					return nil // an attempt with an unknown outcome has removed it
+				}
 				return err
 			})
 			c.hosts["one"].checkMigrated(t, prefixes)
