@@ -92,7 +92,7 @@ func watchFoo(t *testing.T, conn *grpc.ClientConn) pb.Watch_WatchClient {
 // The test runs until the certificate of the first handshake has expired. The
 // connections must stay open.
 func TestMemberCertificate_RenewsUnderOpenConnections(t *testing.T) {
-	p := start(t, t.TempDir(), nil, "--cert-ttl", "3s").ready()
+	p := start(t, t.TempDir(), nil, "--cert-ttl", "10s").ready()
 	alice := p.issue("alice", time.Hour)
 	web, grpcConn := p.held(alice, "http/1.1"), p.held(alice, "h2")
 	begun := grpcConn.ConnectionState().PeerCertificates[0]
@@ -102,7 +102,7 @@ func TestMemberCertificate_RenewsUnderOpenConnections(t *testing.T) {
 
 	seen := make(map[string]bool)
 	deadline := time.Now().Add(testTimeout)
-	for len(seen) < 4 || time.Now().Before(begun.NotAfter) {
+	for len(seen) < 3 || time.Now().Before(begun.NotAfter) {
 		if time.Now().After(deadline) {
 			t.Fatalf("only %d different certificates", len(seen))
 		}

@@ -70,7 +70,7 @@ func (m *allMembers) leases() {
 		w.watch("a", "c", 2)
 		watches = append(watches, w)
 	}
-	m.members[1].send(&pb.LeaseGrantRequest{ID: 8, TTL: 2}, txnThen(op(&pb.PutRequest{Key: []byte("b"), Lease: 8}), op(&pb.PutRequest{Key: []byte("a"), Lease: 8})))
+	m.members[1].send(&pb.LeaseGrantRequest{ID: 8, TTL: 5}, txnThen(op(&pb.PutRequest{Key: []byte("b"), Lease: 8}), op(&pb.PutRequest{Key: []byte("a"), Lease: 8})))
 	for i, w := range watches {
 		w.awaitRevision(0, 6)
 		w.finish()

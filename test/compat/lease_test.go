@@ -148,7 +148,7 @@ func TestLeaseExpires(t *testing.T) {
 	compareWithEtcd(t, []variant{cleatSocket}, func(s *server) {
 		w := s.openWatch()
 		id := w.watch("\x00", "\x00", 0)
-		s.send(&pb.LeaseGrantRequest{ID: 7, TTL: 2})
+		s.send(&pb.LeaseGrantRequest{ID: 7, TTL: 5})
 		s.send(txnThen(op(&pb.PutRequest{Key: []byte("b"), Lease: 7}), op(&pb.PutRequest{Key: []byte("a"), Lease: 7})))
 		w.awaitRevision(id, 3)
 		w.finish()

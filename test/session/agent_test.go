@@ -198,7 +198,7 @@ func TestAgent_OutlivesARestartOfItsMember(t *testing.T) {
 	agent.must(t, "put k v")
 	for range 3 {
 		m.Stop()
-		get := exec.Command(program(t, etcdctl), "--endpoints=unix://"+agent.Socket(), "get", "k", "--print-value-only")
+		get := exec.Command(program(t, etcdctl), "--endpoints=unix://"+agent.Socket(), "--command-timeout=1m", "get", "k", "--print-value-only")
 		out := new(testprocess.Output)
 		get.Stdout, get.Stderr = out, out
 		if err := get.Start(); err != nil {

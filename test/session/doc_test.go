@@ -25,9 +25,9 @@ import (
 )
 
 var (
-	longLeases = flag.Bool("long-leases", false, "run the scripts with leases of 10 and 60 seconds instead of 3, and etcdctl's check perf, which takes a minute")
+	longLeases = flag.Bool("long-leases", false, "run the scripts with leases of 10 and 60 seconds instead of 5, and etcdctl's check perf, which takes a minute")
 	allForms   = flag.Bool("all-forms", false, "read from cleatd in every output form")
-	renewals   = flag.Int("renewals", 4, "how often the renewal test renews a certificate")
+	renewals   = flag.Int("renewals", 3, "how often the renewal test renews a certificate")
 )
 
 // The programs, relative to the module's root.

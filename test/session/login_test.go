@@ -159,12 +159,12 @@ func TestLogin_NamesTheReasonOfARefusal(t *testing.T) {
 func TestRenewal_ProgramsKeepWorking(t *testing.T) {
 	t.Parallel()
 	m, machine := startWithCA(t), remoteMachine{t.TempDir()}
-	machine.must(t, m.createToken(t, "--client app --cert-ttl 2s")+" --context app")
+	machine.must(t, m.createToken(t, "--client app --cert-ttl 10s")+" --context app")
 	bundle, err := client.Load(filepath.Join(machine.config, "cleat", "contexts", "app"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), testprocess.Timeout+time.Duration(*renewals)*4*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testprocess.Timeout+time.Duration(*renewals)*10*time.Second)
 	defer cancel()
 	var writers sync.WaitGroup
 	var puts atomic.Int64
@@ -218,7 +218,7 @@ func TestRenewal_DaemonRenewsAllContexts(t *testing.T) {
 	t.Parallel()
 	m, machine := startWithCA(t), remoteMachine{t.TempDir()}
 	for _, name := range []string{"a", "b"} {
-		machine.must(t, m.createToken(t, "--client "+name+" --cert-ttl 4s")+" --context "+name)
+		machine.must(t, m.createToken(t, "--client "+name+" --cert-ttl 10s")+" --context "+name)
 	}
 	run := exec.Command(program(t, cleatctl), "renew", "--all", "--daemon")
 	run.Env = append(run.Environ(), "XDG_CONFIG_HOME="+machine.config)

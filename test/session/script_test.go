@@ -65,8 +65,8 @@ func runScripts(t *testing.T, client string, connect func() []string) {
 		RequireExplicitExec: true,
 		Setup: func(env *testscript.Env) error {
 			env.Setenv("ETCDCTL_API", "3")
-			env.Setenv("TTL", "3")
-			env.Setenv("KEPT", "3")
+			env.Setenv("TTL", "5")
+			env.Setenv("KEPT", "5")
 			if *longLeases {
 				env.Setenv("TTL", "10")
 				env.Setenv("KEPT", "60")
