@@ -139,7 +139,7 @@ lab: setup packages image ## install, start, upgrade, unplug and remove the pack
 faults: setup build faulty versions ## break members, disks, clocks and networks for longer than `make test-all` does, and measure how long writes stop
 	CHECK=1 sh packaging/dev/run-cluster.sh
 	@$(GO_TEST) ./test/crash -run Kill_ -kills 500
-	@$(GO_TEST) -v ./test/crash -run 'Failover|RollingRestart|RollingUpgrade_FailsNoRequest' -failovers 50 -election-timeout 500ms
+	@$(GO_TEST) -v ./test/crash -run 'Failover|RollingRestart|RollingUpgrade_FailsNoRequest|CopiedMember' -failovers 50 -election-timeout 500ms
 	@$(GO_TEST) -v -timeout 0 ./test/crash -run Repair_NeedsNoOperator -corruptions 100
 	@$(GO_TEST) -v ./test/faults -for 10m
 
@@ -205,7 +205,7 @@ long: setup build peers node helm image minio fleet life dapr vitess compare-mem
 	@$(GO_TEST) -v ./daemon -run 'CertificateRenewal_FailsNoRequest|CARotation_FailsNoConnection' -lives 34 -election-timeout 500ms
 	@$(GO_TEST) -v ./daemon -run Soak_ -soak $(or $(SOAK),40000)
 	@$(GO_TEST) -v ./daemon -run FinishesUnderCompactions -compared-keys 1000000 -compaction-interval 5s
-	@$(GO_TEST) -v ./test/crash -run Join_ -keys 2500000 -value 2048
+	@$(GO_TEST) -v ./test/crash -run Join_ -keys 2500000 -value 2048 -election-timeout 500ms
 	@$(GO_TEST) ./raft/internal/storage -run IsRefusedOrWhole -every-bit
 	$(FOREIGN_GO) test -C test/kubernetes -timeout 90m -count 1 -v . -rounds 20
 	$(FOREIGN_GO) test -C test/kubernetes -count 1 ./schema

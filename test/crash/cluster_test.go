@@ -41,7 +41,7 @@ func startCluster(t *testing.T) *cluster {
 	return startWith(t, [3]string{}, nil, func(*cluster) {})
 }
 
-// The long default hides a short outage between members, so make faults sets the product's.
+// The long default hides a short outage between members, so make faults and make long set the product's.
 var steadyTimeout = flag.Duration("election-timeout", 5*time.Second, "of the tests that allow no failed request")
 
 // keepLeader returns a flag that prevents the elections of a busy machine, which fail the

@@ -21,7 +21,7 @@ import (
 func TestCopiedMember_EndsWhileWritesGoOn(t *testing.T) {
 	c := startSteady(t, [3]string{})
 	original := c.members[2]
-	twin := newMember(t, testcluster.Joinable("--name=m3")...)
+	twin := newMember(t, testcluster.Joinable("--name=m3", keepLeader())...)
 	if output, err := exec.Command("cp", "-a", original.DataDir(), twin.Dir).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, output)
 	}
