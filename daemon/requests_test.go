@@ -93,13 +93,14 @@ func (m *testMember) removeOnceAllowed(id uint64) {
 
 // removal returns a request that can be repeated after an unknown outcome.
 func (m *testMember) removal(id uint64) func(context.Context) error {
-	repeated := false
+	mayBeDone := false
 	return func(ctx context.Context) error {
 		_, err := m.client.MemberRemove(ctx, id)
-		if repeated && errors.Is(err, rpctypes.ErrMemberNotFound) {
+		if !errors.Is(err, rpctypes.ErrMemberNotFound) {
+			mayBeDone = true
+		} else if mayBeDone {
 			return nil
 		}
-		repeated = true
 		return err
 	}
 }

@@ -152,7 +152,6 @@ func TestStates_ServeWhatTheTableSays(t *testing.T) {
 
 func (s *site) check(t *testing.T, row servingRow) {
 	s.toRecover, s.toSalvage = copyOptions(t, s.Options), copyOptions(t, s.Options)
-	s.toRecover.Config.RaftLog = s.Config.RaftLog
 	d, err := Open(t.Context(), s.Options)
 	if refuses := row.state == lifecycle.Refused; refuses != errors.Is(err, ErrConfig) || err != nil && !refuses {
 		t.Fatalf("the start returned %v", err)

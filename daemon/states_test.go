@@ -108,7 +108,7 @@ func TestOpen_FindsTheStateOfEveryCombinationOfMarkers(t *testing.T) {
 			}
 			t.Run(fmt.Sprint("alone=", alone, markers), func(t *testing.T) {
 				o := copyOptions(t, original)
-				o.Config.RaftLog, o.Config.ListenPeer = original.Config.RaftLog, "127.0.0.1:0"
+				o.Config.ListenPeer = "127.0.0.1:0"
 				o.Config.RepairsPerDay = 0
 				mark(t, o, markers)
 				want, says := wantStart(markers, alone)

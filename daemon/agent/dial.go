@@ -44,7 +44,7 @@ type candidate struct {
 
 // dialNearest connects to the member that responds first. It tries each endpoint until
 // ctx is done, so that neither a member that restarts nor one that hangs is in the way of
-// the others. It reports the error of each attempt, unless report is nil.
+// the others. It reports each attempt that fails before ctx ends, unless report is nil.
 func dialNearest(ctx context.Context, candidates []candidate, config *tls.Config, report func(error)) (dialed, error) {
 	if len(candidates) == 0 {
 		return dialed{}, errors.New("the identity names no member")

@@ -40,10 +40,13 @@ func TestCluster_MigratesOnceALostMemberIsRemoved(t *testing.T) {
 			t.Parallel()
 			c := newOldCluster(t, archive)
 			c.startWithoutThree(t, prefixes)
+			mayBeDone := false // an attempt with an unknown outcome may have removed it
 			testprocess.Eventually(t, "three is removed", func() error {
 				_, err := c.hosts["one"].ctl("member", "remove", "three", "--yes")
-				if err != nil && strings.Contains(err.Error(), `no member has the name or ID "three"`) {
-					return nil // an attempt with an unknown outcome has removed it
+				if !strings.Contains(fmt.Sprint(err), `no member has the name or ID "three"`) {
+					mayBeDone = true
+				} else if mayBeDone {
+					return nil
 				}
 				return err
 			})
