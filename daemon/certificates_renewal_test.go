@@ -104,8 +104,11 @@ func (m *testMember) checkRequests(key, value string) error {
 // All members were stopped until their certificates had expired. Each must renew
 // its own before it connects to the others, which would refuse the old one.
 func TestCertificateRenewal_AfterTheWholeClusterExpired(t *testing.T) {
-	const life = 6 * time.Second
-	members := startThreeWith(t, func(o *Options) { o.Config.CertTTL, o.stopTimeout = life, defaultStopTimeout })
+	life := *certificateLife
+	members := startThreeWith(t, func(o *Options) {
+		o.keepLeader() // a renewal waits for a leader
+		o.Config.CertTTL, o.stopTimeout = life, defaultStopTimeout
+	})
 	if err := members[0].checkRequests("before", "x"); err != nil {
 		t.Fatal(err)
 	}
