@@ -122,7 +122,7 @@ test: build peers ## the tests that need only Go: real clusters, the comparison 
 
 .PHONY: ci
 ci: setup test build peers versions ## `make test`, then the race detector on the daemon, check, and the sessions, crashes and upgrades of real members; installs test tools
-	@bash packaging/dev/test.sh ci '$(TAGS)'
+	@code=0; for stage in daemon ci; do bash packaging/dev/test.sh $$stage '$(TAGS)' || code=1; done; exit $$code
 
 .PHONY: test-all
 test-all: ARCHES = $(shell go env GOHOSTARCH)

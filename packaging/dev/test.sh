@@ -2,9 +2,10 @@
 # SPDX-License-Identifier: Apache-2.0
 #
 # Runs tests, even after failures, and lists the skipped ones at the end.
-#   test.sh quick TAGS   the tests of make test, which need only Go
-#   test.sh ci TAGS      those that make ci adds
-#   test.sh rest TAGS    those that make test-all adds to both
+#   test.sh quick TAGS    the tests of make test, which need only Go
+#   test.sh daemon TAGS   the first part of what make ci adds
+#   test.sh ci TAGS       the second part
+#   test.sh rest TAGS     those that make test-all adds to these
 # shellcheck disable=SC2046,SC2086 # lists of words
 # shellcheck disable=SC2317 # lane calls the functions by name
 set -uo pipefail
@@ -39,7 +40,7 @@ run() {
 	go test -json -vet=off -timeout 60m -p "$(nproc)" "$@" | .build/verdict "$skipped"
 }
 
-# Each stage has three lanes, which run at the same time because most tests wait more than
+# Each stage has up to three lanes, which run at the same time because most tests wait more than
 # they compute. The slowest packages start first, so that none runs alone at the end.
 
 quick_packages() { run -p $(($(nproc) + 1)) ./daemon ./raft ./daemon/api ./...; }
@@ -74,17 +75,25 @@ unraced() {
 }
 
 # The tests of daemon run whole members, so the race detector sees all of a member's code.
-# They run one after the other and mostly wait, so two processes share them.
-ci_packages() {
-	local code=0 first_half='^Test[A-JS-Z]' first second
-	raced -exec true ./daemon >/dev/null # compiles once what the next three would each compile
+# They run one after the other and mostly wait, so two processes share them. They have a stage
+# of their own: beside other suites, three such members got a quarter of a processor, and
+# missed their heartbeats.
+daemon_packages() {
+	local code=0 first_half='^Test[A-JS-Z]' first
+	raced -exec true ./daemon >/dev/null # compiles once what the next two would each compile
 	raced -run "$first_half" ./daemon &
 	first=$!
-	raced -skip "$first_half" ./daemon &
-	second=$!
-	raced ./daemon/api ./raft $(go list ./... | grep -E "/cleat/($ci_trees)(/|\$)" | grep -vE '/cleat/(daemon|daemon/api|raft)$') || code=1
+	raced -skip "$first_half" ./daemon || code=1
 	wait $first || code=1
-	wait $second || code=1
+	unraced || code=1
+	return $code
+}
+
+daemon_computations() { make --no-print-directory check; }
+
+ci_packages() {
+	local code=0
+	raced ./daemon/api ./raft $(go list ./... | grep -E "/cleat/($ci_trees)(/|\$)" | grep -vE '/cleat/(daemon|daemon/api|raft)$') || code=1
 	unraced || code=1
 	return $code
 }
@@ -96,8 +105,6 @@ ci_programs() {
 	run -skip "$at_any_date" "${ci_suites[@]/#/./test/}" || code=1
 	return $code
 }
-
-ci_computations() { make --no-print-directory check; }
 
 rest_packages() {
 	local code=0 overlay package name
@@ -140,6 +147,7 @@ lane() {
 	local skipped=.build/skipped.$1
 	trap 'exit 130' INT # a lane in the background would otherwise ignore Ctrl-C
 	: >"$skipped"
+	declare -F "${stage}_$1" >/dev/null || return 0
 	[ "$2" = 0 ] || renice -n "$2" -p $BASHPID >/dev/null 2>&1
 	[ "${stage}_$1" = quick_packages ] || export GOFLAGS="$GOFLAGS -tags=$tags,integration"
 	"${stage}_$1"
@@ -162,5 +170,5 @@ cat .build/computations
 
 sort -u .build/skipped.{packages,programs,computations} | sed 's|^github.com/cleatd/cleat/|  |' >.build/skipped
 [ ! -s .build/skipped ] || { echo "Skipped tests:" && cat .build/skipped; }
-[ "$stage" = quick ] || sh packaging/dev/setup.sh missing
+[[ $stage != @(ci|rest) ]] || sh packaging/dev/setup.sh missing
 exit $failed
