@@ -75,16 +75,20 @@ func TestMemberUpdate_ChangesTheAddress(t *testing.T) {
 	moved := members[1]
 	proxy := forward(t, moved.d.process.Listeners.PeerAddress())
 	urls := []string{"https://" + proxy.Addr().String()}
-	if _, err := members[2].client.MemberUpdate(testContext(t), moved.d.process.Dir.MemberID(), urls); err != nil {
-		t.Fatal(err)
-	}
-	for range 20 {
-		for _, l := range members {
-			must(t, second(l.client.Put(testContext(t), "k", l.d.process.Config().Name))) // none may fail
-			if m := l.list()[moved.d.process.Config().Name]; !slices.Equal(m.peer, urls) || m.learner {
-				t.Fatalf("%s lists it as %+v", l.d.process.Config().Name, m)
+	update := func() error {
+		must(t, second(members[2].client.MemberUpdate(testContext(t), moved.d.process.Dir.MemberID(), urls)))
+		for range 20 {
+			for _, l := range members {
+				must(t, second(l.client.Put(testContext(t), "k", l.d.process.Config().Name))) // none may fail
+				if m := l.list()[moved.d.process.Config().Name]; !slices.Equal(m.peer, urls) || m.learner {
+					return fmt.Errorf("%s lists it as %+v", l.d.process.Config().Name, m)
+				}
 			}
 		}
+		return nil
+	}
+	if update() != nil { // a member registers its own address once, in the background of its start
+		must(t, update())
 	}
 	o := Options{Config: *moved.d.process.Config(), Level: moved.d.level, Logger: moved.d.process.Log}
 	o.Config.ListenPeer = proxy.Addr().String()
