@@ -4,7 +4,7 @@
 // does, fills the global flags from the environment, and parses the kinds of arguments
 // that commands of several groups have.
 //
-// What it rejects is an Error, which [ErrorCode] turns into exit code 2. It never
+// Invalid input yields an Error, which [ErrorCode] turns into exit code 2. It never
 // talks to a member, so an invalid command line changes nothing.
 //
 // [PrintError] and [ErrorCode] turn the error of any command into messages and an exit code.

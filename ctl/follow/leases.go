@@ -18,7 +18,7 @@ import (
 	"github.com/cleatd/cleat/internal/usertext"
 )
 
-// A take-over must read every lease behind the fence. What was read before may be too short: the
+// A take-over must read every lease behind the fence. A TTL that was read earlier may be too short: the
 // holder may have renewed the lease since, or have granted its ID again with a longer TTL.
 //
 // etcd's API has two ways to do that. A request for each lease returns its exact remaining time. A

@@ -11,8 +11,8 @@ import (
 	"github.com/cleatd/cleat/kv"
 )
 
-// decodeRecord returns an encoded mvccpb.KeyValue as a record. What etcd and cleat write is one
-// already, and the result then shares its memory.
+// decodeRecord returns an encoded mvccpb.KeyValue as a record. The encodings of etcd and cleat
+// are records already, and the result then shares their memory.
 func decodeRecord(encoded []byte) (kv.Record, error) {
 	if isRecord(encoded) {
 		return kv.Record(encoded), nil
