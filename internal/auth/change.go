@@ -32,7 +32,7 @@ var noLoss = Loss{None: true}
 
 // next returns a copy with the next revision and writes the revision.
 func (r *Rules) next(w Writer, enabled bool, loss Loss) *Rules {
-	n := &Rules{Enabled: enabled, Revision: r.Revision + 1, Loss: loss, users: r.users, roles: r.roles}
+	n := &Rules{Enabled: enabled, Revision: r.Revision + 1, Limits: r.Limits, Loss: loss, users: r.users, roles: r.roles}
 	w.Set(configKey, encodeConfig(n))
 	return n
 }
@@ -65,7 +65,7 @@ func (r *Rules) Enable(w Writer) (*Rules, error) {
 	if !r.HasRole(rootName, rootName) {
 		return nil, ErrRootRoleNotExist
 	}
-	n := &Rules{Enabled: true, Revision: r.Revision, users: r.users, roles: r.roles}
+	n := &Rules{Enabled: true, Revision: r.Revision, Limits: r.Limits, users: r.users, roles: r.roles}
 	w.Set(configKey, encodeConfig(n))
 	return n, nil
 }
@@ -163,8 +163,8 @@ func (r *Rules) AddRole(w Writer, name string) (*Rules, error) {
 	return r.withRole(w, Role{Name: name}, noLoss), nil
 }
 
-// DeleteRole also revokes the role from all users. It fails with ErrManagement
-// or ErrRoleNotFound.
+// DeleteRole also revokes the role from all users, and deletes its rate. It fails with
+// ErrManagement or ErrRoleNotFound.
 func (r *Rules) DeleteRole(w Writer, name string) (*Rules, error) {
 	if r.Enabled && name == rootName {
 		return nil, ErrManagement
@@ -176,6 +176,10 @@ func (r *Rules) DeleteRole(w Writer, name string) (*Rules, error) {
 	n.roles, n.users = r.roles.clone(), r.users.clone()
 	n.roles.Delete(name)
 	w.Delete(roleKey(name))
+	if _, limited := r.Limits.Rate(name); limited {
+		n.Limits = r.Limits.withoutRole(name)
+		n.Limits.write(w)
+	}
 	for _, u := range r.users.all() { // sorted, so that all members write the same
 		at, has := slices.BinarySearch(u.Roles, name)
 		if !has {

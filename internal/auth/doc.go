@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
 // Package auth contains users, roles and their permissions on keys. It follows
-// etcd's rules.
+// etcd's rules, and adds [Limits].
 //
 // [Rules] are replicated and immutable. A change writes its records into the
 // current batch and returns new rules, so that a reader always sees a complete

@@ -33,6 +33,9 @@ var (
 // ErrPasswordTooLong: bcrypt uses only 72 bytes of a password.
 var ErrPasswordTooLong = bcrypt.ErrPasswordTooLong
 
+// ErrLimits: a rate or a quota is invalid.
+var ErrLimits = errors.New("auth: invalid limits")
+
 // ErrBusy: too many password checks are waiting.
 var ErrBusy = errors.New("auth: too many password checks are waiting")
 

@@ -16,6 +16,8 @@ import (
 //	c         -> version, enabled, auth revision
 //	u <name>  -> version, no password, hash, number of roles, roles
 //	r <name>  -> version, number of permissions, of each: type, key, end
+//	l         -> version, number of rates, of each: role, writes, bytes;
+//	             number of quotas, of each: prefix, bytes (only if there are limits)
 const (
 	kindUser = 'u'
 	kindRole = 'r'
@@ -23,7 +25,7 @@ const (
 	recordVersion = 1
 )
 
-var configKey = []byte("c")
+var configKey, limitsKey = []byte("c"), []byte("l")
 
 func userKey(name string) []byte { return append([]byte{kindUser}, name...) }
 func roleKey(name string) []byte { return append([]byte{kindRole}, name...) }
@@ -37,10 +39,13 @@ type Reader interface {
 // reader's error.
 func Load(from Reader) (*Rules, error) {
 	r := NewRules()
-	err := from.Scan(nil, func(key, value []byte) error {
+	err := from.Scan(nil, func(key, value []byte) (err error) {
 		switch {
 		case string(key) == string(configKey):
 			return r.decodeConfig(value)
+		case string(key) == string(limitsKey):
+			r.Limits, err = DecodeLimits(value)
+			return err
 		case len(key) > 1 && key[0] == kindUser:
 			u, err := decodeUser(string(key[1:]), value)
 			r.users.ReplaceOrInsert(u.Name, u)
@@ -178,18 +183,21 @@ func (f *recordReader) end(what, name string) error {
 	return nil
 }
 
-// Content contains all users and roles, for backups. The role root has only its
+// Content contains all users, roles and limits, for backups. The role root has only its
 // stored permissions here.
 type Content struct {
 	Enabled  bool
 	Revision uint64
 	Users    []User // sorted by name, like Roles
 	Roles    []Role
+	Limits   Limits
 }
 
-// Content returns all users and roles. The caller must not change them.
+// Content returns all users, roles and limits. The caller must not change them.
 func (r *Rules) Content() Content {
-	return Content{Enabled: r.Enabled, Revision: r.Revision, Users: r.users.values(), Roles: r.roles.values()}
+	return Content{
+		Enabled: r.Enabled, Revision: r.Revision, Users: r.users.values(), Roles: r.roles.values(), Limits: r.Limits,
+	}
 }
 
 // Write writes the records of an empty table; [Load] reads them. A user's roles
@@ -204,5 +212,8 @@ func (c Content) Write(w Writer) {
 	for _, role := range c.Roles {
 		role.Permissions = slices.SortedStableFunc(slices.Values(role.Permissions), byKey)
 		w.Set(roleKey(role.Name), encodeRole(role))
+	}
+	if !c.Limits.Empty() {
+		c.Limits.write(w)
 	}
 }

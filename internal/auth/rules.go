@@ -49,11 +49,12 @@ type Caller struct {
 	Wildcard    bool
 }
 
-// Rules contain all users and roles at one auth revision. They are immutable
+// Rules contain all users, roles and limits at one auth revision. They are immutable
 // and may be used concurrently.
 type Rules struct {
 	Enabled  bool
 	Revision uint64
+	Limits   Limits
 	Loss     Loss // who may have lost a permission by the change that produced these rules
 
 	users table[User]

@@ -23,7 +23,11 @@ import (
 
 // Format is the newest format of the replicated state that this program
 // supports.
-const Format = 12
+const Format = 13
+
+// AccessFormat is the format from which the rules may have limits, one command may change
+// many users and roles, and a lease has an owner.
+const AccessFormat = 13
 
 // MinFormat is the oldest format in which a cluster accepts writes from clients and
 // expires leases. Code that builds commands may therefore use all that this format has.
