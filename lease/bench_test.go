@@ -42,7 +42,7 @@ func leading(b *testing.B, leases int, ttl func(i int) int64) (*Table, *Keeper, 
 	s, err := k.begin(first)
 	must(b, err)
 	for i := range leases {
-		must(b, table.Grant(discard{}, scattered(i), ttl(i), 1))
+		must(b, table.Grant(discard{}, scattered(i), ttl(i), 1, ""))
 	}
 	s.applyChanges(k.now)
 	return table, k, s
@@ -57,7 +57,7 @@ func BenchmarkGrant(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
 				id := scattered(i)
-				must(b, table.Grant(discard{}, id, int64(60+i%600), 1))
+				must(b, table.Grant(discard{}, id, int64(60+i%600), 1, ""))
 				s.applyChanges(k.now)
 				_, err := table.Revoke(discard{}, id)
 				must(b, err)

@@ -47,6 +47,9 @@ type Lease struct {
 	Remaining int64
 	// Granted is the index of the log entry that granted the lease, never zero.
 	Granted uint64
+	// Owner is the user who was granted the lease. It is empty if the caller had no name, and
+	// for a lease from before owners were stored.
+	Owner string
 }
 
 // Ref identifies one grant of an ID, because an ID may be granted again after

@@ -139,7 +139,7 @@ func (m *member) grant(id, ttl int64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.index++
-	must(m.t, m.table.Grant(m.disk, id, ttl, m.index))
+	must(m.t, m.table.Grant(m.disk, id, ttl, m.index, ""))
 }
 
 func (m *member) revoke(id int64) {

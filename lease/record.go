@@ -11,8 +11,11 @@ import (
 // Records of the lease table:
 //
 //	'l' <id, 8 bytes big-endian>         -> version, varint TTL, varint remaining,
-//	                                        uvarint granted
+//	                                        uvarint granted, owner
 //	'a' <id, 8 bytes big-endian> <key>   -> version
+//
+// The owner is the rest of the value. A record has version 2 if it has an owner, and
+// otherwise version 1, which older programs read.
 //
 // Attachments are not kept in memory: a lease may have any number of keys, and
 // each key's record contains its lease.
@@ -21,6 +24,7 @@ const (
 	kindAttachment = 'a'
 
 	recordVersion = 1
+	ownedVersion  = 2
 	prefixLen     = 1 + 8
 )
 
@@ -44,9 +48,13 @@ func prefix(kind byte, id int64) []byte {
 }
 
 func encode(l Lease) []byte {
-	b := binary.AppendVarint([]byte{recordVersion}, l.TTL)
+	version := byte(recordVersion)
+	if l.Owner != "" {
+		version = ownedVersion
+	}
+	b := binary.AppendVarint([]byte{version}, l.TTL)
 	b = binary.AppendVarint(b, l.Remaining)
-	return binary.AppendUvarint(b, l.Granted)
+	return append(binary.AppendUvarint(b, l.Granted), l.Owner...)
 }
 
 var errCorrupt = errors.New("corrupt")
@@ -68,7 +76,10 @@ func decode(key, value []byte) (Lease, error) {
 	if m > 0 {
 		l.Granted, o = binary.Uvarint(rest[n+m:])
 	}
-	if o <= 0 || n+m+o != len(rest) || l.Granted == 0 {
+	if o > 0 {
+		l.Owner = string(rest[n+m+o:])
+	}
+	if l.Granted == 0 || (l.Owner != "") != (value[0] == ownedVersion) {
 		return Lease{}, fmt.Errorf("lease: record %x: value is %w", key, errCorrupt)
 	}
 	return l, nil
@@ -78,7 +89,7 @@ func stripVersion(value []byte) ([]byte, error) {
 	switch {
 	case len(value) == 0 || value[0] == 0:
 		return nil, fmt.Errorf("value is %w", errCorrupt)
-	case value[0] > recordVersion:
+	case value[0] > ownedVersion:
 		return nil, fmt.Errorf("%w: %d", ErrFormat, value[0])
 	}
 	return value[1:], nil

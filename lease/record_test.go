@@ -13,11 +13,14 @@ import (
 func TestRecord_FormatIsStable(t *testing.T) {
 	d := newDisk()
 	table := load(t, d)
-	must(t, table.Grant(d, 0x0102, 60, 300))
+	must(t, table.Grant(d, 0x0102, 60, 300, ""))
 	must(t, table.Checkpoint(d, Ref{0x0102, 300}, 30))
 	must(t, table.Attach(d, 0x0102, []byte("key")))
+	must(t, table.Grant(d, 0x0103, 60, 300, "app"))
+	must(t, table.Checkpoint(d, Ref{0x0103, 300}, 30))
 	want := map[string]string{
 		"l\x00\x00\x00\x00\x00\x00\x01\x02":    "\x01\x78\x3c\xac\x02",
+		"l\x00\x00\x00\x00\x00\x00\x01\x03":    "\x02\x78\x3c\xac\x02app",
 		"a\x00\x00\x00\x00\x00\x00\x01\x02key": "\x01",
 	}
 	if !maps.Equal(d.records, want) {
@@ -33,7 +36,8 @@ func TestRecord_CorruptIsNamed(t *testing.T) {
 	}{
 		"empty":           {key, "", errCorrupt},
 		"version zero":    {key, "\x00\x78\x3c\xac\x02", errCorrupt},
-		"newer version":   {key, "\x02\x78\x3c\xac\x02", ErrFormat},
+		"newer version":   {key, "\x03\x78\x3c\xac\x02", ErrFormat},
+		"owner missing":   {key, "\x02\x78\x3c\xac\x02", errCorrupt},
 		"cut off":         {key, "\x01\x78\x3c", errCorrupt},
 		"granted by none": {key, "\x01\x78\x3c\x00", errCorrupt},
 		"too long":        {key, "\x01\x78\x3c\xac\x02\x00", errCorrupt},
@@ -55,6 +59,7 @@ func TestRecord_CorruptIsNamed(t *testing.T) {
 
 func FuzzDecode(f *testing.F) {
 	f.Add([]byte("l\x00\x00\x00\x00\x00\x00\x01\x02"), []byte("\x01\x78\x3c\xac\x02"))
+	f.Add([]byte("l\x00\x00\x00\x00\x00\x00\x01\x02"), []byte("\x02\x78\x3c\xac\x02app"))
 	f.Add([]byte("l"), []byte{})
 	f.Fuzz(func(t *testing.T, key, value []byte) {
 		l, err := decode(key, value)

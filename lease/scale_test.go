@@ -81,7 +81,7 @@ func (e *countingKeeper) checkpoint(_ context.Context, _ uint64, remaining map[R
 func (e *countingKeeper) grant(n int, ttl int64) {
 	e.t.Helper()
 	for id := range int64(n) {
-		must(e.t, e.table.Grant(&e.disk, id+1, ttl, 1))
+		must(e.t, e.table.Grant(&e.disk, id+1, ttl, 1, ""))
 	}
 }
 
@@ -203,7 +203,7 @@ func TestLeaseQueue_TouchesOnlyDueLeases(t *testing.T) {
 		e := newCountingKeeper(t)
 		e.lead()
 		e.grant(many, 600)
-		must(t, e.table.Grant(&e.disk, many+1, 10, 1))
+		must(t, e.table.Grant(&e.disk, many+1, 10, 1, ""))
 		e.keeper.takeDue(e.clocks)
 		before := slices.Clone(e.clocks.queue)
 
@@ -265,7 +265,7 @@ func costsAmong(t *testing.T, n int) costs {
 	const runs = 200
 	next := int64(n) + 1
 	grant := testing.AllocsPerRun(runs, func() {
-		must(t, e.table.Grant(&e.disk, next, 600, 1))
+		must(t, e.table.Grant(&e.disk, next, 600, 1, ""))
 		e.keeper.takeDue(e.clocks)
 		next++
 	})

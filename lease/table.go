@@ -6,7 +6,6 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/binary"
-	"maps"
 	"slices"
 	"sync"
 
@@ -20,7 +19,7 @@ type Table struct {
 	metrics tableMetrics
 
 	mu      sync.RWMutex // only the goroutine that applies commands takes the write lock
-	leases  map[int64]Lease
+	leases  set
 	changes *changeQueue // nil without a keeper
 }
 
@@ -39,10 +38,10 @@ func Load(r Reader, reg prometheus.Registerer) (*Table, error) {
 // Reload replaces the leases by those in r after the whole state was replaced.
 // Only members that do not lead do this, so a running keeper need not know.
 func (t *Table) Reload(r Reader) error {
-	leases := make(map[int64]Lease)
+	leases := newSet()
 	err := r.Scan([]byte{kindLease}, func(key, value []byte) error {
 		l, err := decode(key, value)
-		leases[l.ID] = l
+		leases.put(l)
 		return err
 	})
 	if err != nil {
@@ -54,10 +53,10 @@ func (t *Table) Reload(r Reader) error {
 	return nil
 }
 
-// Grant creates a lease; index is that of the log entry with the grant. It
-// fails with [ErrNotFound] for the ID zero, which means no lease, with
+// Grant creates a lease; index is that of the log entry with the grant, and owner may be
+// empty. It fails with [ErrNotFound] for the ID zero, which means no lease, with
 // [ErrExists], or with [ErrTTLTooLarge].
-func (t *Table) Grant(w Writer, id, ttl int64, index uint64) error {
+func (t *Table) Grant(w Writer, id, ttl int64, index uint64, owner string) error {
 	if id == 0 {
 		return ErrNotFound
 	}
@@ -67,7 +66,7 @@ func (t *Table) Grant(w Writer, id, ttl int64, index uint64) error {
 	if _, known := t.Lookup(id); known {
 		return ErrExists
 	}
-	l := Lease{ID: id, TTL: ttl, Remaining: ttl, Granted: index}
+	l := Lease{ID: id, TTL: ttl, Remaining: ttl, Granted: index, Owner: owner}
 	t.put(w, l).push(change{lease: l})
 	t.metrics.granted.Inc()
 	t.metrics.ttl.Observe(float64(ttl))
@@ -110,8 +109,7 @@ func (t *Table) Remove(w Writer, id int64) {
 	w.Delete(leaseKey(id))
 
 	t.mu.Lock()
-	l, changes := t.leases[id], t.changes
-	delete(t.leases, id)
+	l, changes := t.leases.remove(id), t.changes
 	t.mu.Unlock()
 	changes.push(change{revoked: true, lease: l})
 	t.metrics.revoked.Inc()
@@ -153,7 +151,7 @@ func (t *Table) put(w Writer, l Lease) *changeQueue {
 	w.Set(leaseKey(l.ID), encode(l))
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.leases[l.ID] = l
+	t.leases.put(l)
 	return t.changes
 }
 
@@ -161,8 +159,7 @@ func (t *Table) put(w Writer, l Lease) *changeQueue {
 func (t *Table) Lookup(id int64) (Lease, bool) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	l, known := t.leases[id]
-	return l, known
+	return t.leases.lookup(id)
 }
 
 // Contains reports whether the table contains this grant of a lease.
@@ -214,7 +211,7 @@ func FirstKey(s Seeker, id int64, from, to []byte) ([]byte, error) {
 // All returns the leases by ID.
 func (t *Table) All() []Lease {
 	t.mu.RLock()
-	all := slices.AppendSeq(make([]Lease, 0, len(t.leases)), maps.Values(t.leases))
+	all := t.leases.all()
 	t.mu.RUnlock()
 	slices.SortFunc(all, func(a, b Lease) int { return cmp.Compare(a.ID, b.ID) })
 	return all
@@ -224,7 +221,28 @@ func (t *Table) All() []Lease {
 func (t *Table) Len() int {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	return len(t.leases)
+	return len(t.leases.byID)
+}
+
+// Count returns the number of an owner's leases, and that of all leases.
+func (t *Table) Count(owner string) (owned, all int) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	if o := t.leases.owners[owner]; o != nil {
+		owned = o.leases
+	}
+	return owned, len(t.leases.byID)
+}
+
+// Counts returns the number of leases of each owner. The empty name has those without one.
+func (t *Table) Counts() map[string]int {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	counts := make(map[string]int, len(t.leases.owners))
+	for name, o := range t.leases.owners {
+		counts[name] = o.leases
+	}
+	return counts
 }
 
 // changeQueue passes the table's changes to the keeper, in order. The table
@@ -252,7 +270,7 @@ func (t *Table) subscribe() ([]Lease, *changeQueue) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.changes = f
-	return slices.Collect(maps.Values(t.leases)), f
+	return t.leases.all(), f
 }
 
 func (t *Table) unsubscribe() {

@@ -79,7 +79,7 @@ func wantErr(t testing.TB, err, want error) {
 func TestTable_GrantRefusesInvalidLeases(t *testing.T) {
 	d := newDisk()
 	table := load(t, d)
-	must(t, table.Grant(d, 7, 10, 1))
+	must(t, table.Grant(d, 7, 10, 1, ""))
 	before := maps.Clone(d.records)
 	for name, test := range map[string]struct {
 		id, ttl int64
@@ -89,19 +89,19 @@ func TestTable_GrantRefusesInvalidLeases(t *testing.T) {
 		"no ID":               {0, 5, ErrNotFound},
 		"a TTL over the most": {8, MaxTTL + 1, ErrTTLTooLarge},
 	} {
-		t.Run(name, func(t *testing.T) { wantErr(t, table.Grant(d, test.id, test.ttl, 1), test.want) })
+		t.Run(name, func(t *testing.T) { wantErr(t, table.Grant(d, test.id, test.ttl, 1, ""), test.want) })
 	}
 	if !maps.Equal(before, d.records) || table.Len() != 1 {
 		t.Errorf("a refused grant changed the state: %q", d.records)
 	}
-	must(t, table.Grant(d, -1, MaxTTL, 1))
+	must(t, table.Grant(d, -1, MaxTTL, 1, ""))
 }
 
 func TestTable_RevokeReturnsSortedKeys(t *testing.T) {
 	d := newDisk()
 	table := load(t, d)
-	must(t, table.Grant(d, 1, 10, 1))
-	must(t, table.Grant(d, 2, 10, 1))
+	must(t, table.Grant(d, 1, 10, 1, ""))
+	must(t, table.Grant(d, 2, 10, 1, ""))
 	for _, key := range []string{"b", "a\x00", "c", "", "a"} {
 		must(t, table.Attach(d, 1, []byte(key)))
 	}
@@ -134,7 +134,7 @@ func TestTable_RevokeReturnsSortedKeys(t *testing.T) {
 func TestTable_FailedRevokeChangesNothing(t *testing.T) {
 	d := newDisk()
 	table := load(t, d)
-	must(t, table.Grant(d, 1, 10, 1))
+	must(t, table.Grant(d, 1, 10, 1, ""))
 	d.broken = errors.New("read error")
 	_, err := table.Revoke(d, 1)
 	wantErr(t, err, d.broken)
@@ -148,7 +148,7 @@ func TestTable_FailedRevokeChangesNothing(t *testing.T) {
 func TestTable_CheckpointIsLimitedToTheTTL(t *testing.T) {
 	d := newDisk()
 	table := load(t, d)
-	must(t, table.Grant(d, 1, 600, 1))
+	must(t, table.Grant(d, 1, 600, 1, ""))
 	for _, test := range []struct{ remaining, want int64 }{{300, 300}, {600, 600}, {1, 1}, {0, 600}, {601, 600}, {-5, 600}} {
 		must(t, table.Checkpoint(d, Ref{1, 1}, test.remaining))
 		if l, _ := table.Lookup(1); l.Remaining != test.want || l.TTL != 600 {
@@ -160,11 +160,11 @@ func TestTable_CheckpointIsLimitedToTheTTL(t *testing.T) {
 func TestTable_CheckpointIgnoresLeasesGrantedAgain(t *testing.T) {
 	d := newDisk()
 	table := load(t, d)
-	must(t, table.Grant(d, 1, 600, 7))
+	must(t, table.Grant(d, 1, 600, 7, ""))
 	chosen := table.All()[0].Ref()
 	_, err := table.Revoke(d, 1)
 	must(t, err)
-	must(t, table.Grant(d, 1, 600, 8))
+	must(t, table.Grant(d, 1, 600, 8, ""))
 	wantErr(t, table.Checkpoint(d, chosen, 300), ErrNotFound)
 	if l := load(t, d).All()[0]; l.Remaining != 600 {
 		t.Errorf("%d s remain after the checkpoint of the former grant, want 600", l.Remaining)
@@ -175,7 +175,7 @@ func TestTable_LoadReadsWhatWasWritten(t *testing.T) {
 	d := newDisk()
 	table := load(t, d)
 	for i, id := range []int64{5, -3, 1 << 62, 1} {
-		must(t, table.Grant(d, id, 100+id%50, uint64(i+1)))
+		must(t, table.Grant(d, id, 100+id%50, uint64(i+1), ""))
 		must(t, table.Attach(d, id, fmt.Append(nil, "k", id)))
 	}
 	must(t, table.Checkpoint(d, Ref{5, 1}, 30))
@@ -197,8 +197,8 @@ func TestMetrics_CountLeases(t *testing.T) {
 	d := newDisk()
 	table, err := Load(d, reg)
 	must(t, err)
-	must(t, table.Grant(d, 1, 60, 1))
-	must(t, table.Grant(d, 2, 60, 1))
+	must(t, table.Grant(d, 1, 60, 1, ""))
+	must(t, table.Grant(d, 2, 60, 1, ""))
 	_, err = table.Revoke(d, 1)
 	must(t, err)
 	for name, want := range map[string]float64{

@@ -28,7 +28,11 @@ func (t leaseTable) First(from, to []byte) ([]byte, error) {
 }
 
 func (a *applier) grant(r *pb.LeaseGrantRequest) (Reply, error) {
-	if err := a.machine.leases.Grant(leaseTable{a.batch}, r.ID, r.TTL, a.index); err != nil {
+	var owner string
+	if a.format >= AccessFormat {
+		owner = a.caller.Name
+	}
+	if err := a.machine.leases.Grant(leaseTable{a.batch}, r.ID, r.TTL, a.index, owner); err != nil {
 		return Reply{}, err
 	}
 	payload := appendInt(nil, grantID, r.ID)

@@ -81,3 +81,23 @@ func TestLeaseExpiry_OfAnOldTermIsIgnored(t *testing.T) {
 		t.Errorf("after commands of an older term: %+v, want %+v", after, l)
 	}
 }
+
+func TestLease_HasAnOwnerFromAccessFormatOn(t *testing.T) {
+	fs := vfs.NewMem()
+	m := openMachine(t, fs, func(err error) { t.Errorf("fatal: %v", err) })
+	grant := func(user string, id int64) []byte {
+		return LeaseGrantCommand(Identity{Name: user}, &pb.LeaseGrantRequest{ID: id, TTL: 60})
+	}
+	mustApply(t, m, 1, MemberSetCommand(Identity{Root: true}, Member{ID: 1, Name: "one", Format: Format}),
+		FormatCommand(AccessFormat-1), grant("app", 1), FormatCommand(AccessFormat), grant("app", 2), grant("", 3))
+	mustApply(t, m, 2, CheckpointCommand(term, map[lease.Ref]int64{{ID: 1, Granted: 1}: 30, {ID: 2, Granted: 1}: 30}))
+	if err := m.Store().Close(); err != nil {
+		t.Fatal(err)
+	}
+	again := openMachine(t, fs, func(err error) { t.Errorf("fatal: %v", err) })
+	for id, want := range map[int64]string{1: "", 2: "app", 3: ""} {
+		if l, known := again.Leases().Lookup(id); !known || l.Owner != want {
+			t.Errorf("lease %d after a restart: %+v, want the owner %q", id, l, want)
+		}
+	}
+}

@@ -31,7 +31,7 @@ func (m *Machine) LoadLeases(leases []lease.Lease) error {
 	err := m.loadLocked(func(b *kv.Batch) error {
 		w := leaseTable{b}
 		for _, l := range leases {
-			if err := m.leases.Grant(w, l.ID, l.TTL, loadedLeaseIndex); err != nil {
+			if err := m.leases.Grant(w, l.ID, l.TTL, loadedLeaseIndex, l.Owner); err != nil {
 				return fmt.Errorf("lease %016x: %w", l.ID, err)
 			}
 			if l.Remaining >= l.TTL {
