@@ -16,6 +16,7 @@ func FuzzRecords(f *testing.F) {
 	}
 	f.Add([]byte("rx"), encodeRole(Role{"x", []Permission{{[]byte("a"), []byte("b"), authpb.Permission_WRITE}}}))
 	f.Add([]byte("c"), encodeConfig(c.Rules))
+	f.Add(limitsKey, someLimits.Encode())
 	f.Fuzz(func(t *testing.T, key, value []byte) {
 		r, err := Load(disk{string(key): string(value)})
 		if err != nil {
@@ -29,13 +30,15 @@ func FuzzRecords(f *testing.F) {
 		switch {
 		case string(key) == "c":
 			d.Set(configKey, encodeConfig(r))
+		case string(key) == "l":
+			r.Limits.write(d)
 		case key[0] == kindUser:
 			d.Set(key, encodeUser(r.users.values()[0]))
 		default:
 			d.Set(key, encodeRole(r.roles.values()[0]))
 		}
 		again, err := Load(d)
-		if err != nil || again.text() != r.text() {
+		if err != nil || again.text() != r.text() || !again.Limits.Equal(r.Limits) {
 			t.Errorf("%s became %v, %v", r.text(), again, err)
 		}
 	})
