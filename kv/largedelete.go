@@ -161,6 +161,11 @@ func (b *Batch) writeDelete(d largeDelete) {
 		d.keys.Release()
 		return
 	}
+	if observe := b.store.observer.Load(); observe != nil {
+		for keys := d.keys.Reader(); keys.Next(); {
+			(*observe)(keys.Key, 0)
+		}
+	}
 	reader := b.store.batchReader
 	if reader.deletes == nil {
 		reader.deletes = &largeDeletes{byKey: b.arena.NewMap()}

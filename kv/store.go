@@ -113,6 +113,8 @@ type Store struct {
 	batchSteps  atomic.Uint64 // see BatchSteps
 	searchSteps atomic.Uint64 // the steps of all versionWalks; tests measure the cost of Events by it
 
+	observer atomic.Pointer[func(key []byte, valueBytes int)] // see ObserveVersions; may be nil
+
 	closed  atomic.Bool
 	closing chan struct{} // closed by Close, to stop tuning
 	tuning  sync.WaitGroup
@@ -253,6 +255,16 @@ func (s *Store) AppliedIndex() uint64 { return s.applied.Load() }
 // writes, during its commit, and with each write and sync of a flush, for which the
 // next commit may have to wait. Readers do not change it.
 func (s *Store) BatchSteps() uint64 { return s.batchSteps.Load() }
+
+// ObserveVersions makes batches call observe for each version that they store, before their
+// commit. A deletion has no value. observe must not keep the key; nil removes it.
+func (s *Store) ObserveVersions(observe func(key []byte, valueBytes int)) {
+	if observe == nil {
+		s.observer.Store(nil)
+		return
+	}
+	s.observer.Store(&observe)
+}
 
 // Wait returns when Revision is at least rev, or with ctx's error.
 func (s *Store) Wait(ctx context.Context, rev int64) error {

@@ -208,6 +208,9 @@ func (b *Batch) storeVersion(at revision, entry historyEntry, record codec.Store
 	if entry.deleted {
 		record = nil
 	}
+	if observe := b.store.observer.Load(); observe != nil {
+		(*observe)(entry.key, record.ValueLen())
+	}
 	if b.format >= FormatCompressed {
 		entry.sum = record.Checksum()
 	}

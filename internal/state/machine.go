@@ -159,6 +159,13 @@ func (m *Machine) AppliedIndex() uint64 { return m.store.AppliedIndex() }
 // ApplySteps rises while entries are being applied, also within a large one.
 func (m *Machine) ApplySteps() uint64 { return m.store.BatchSteps() }
 
+// BetweenBatches calls fn while the store has no open batch. Commands wait meanwhile.
+func (m *Machine) BetweenBatches(fn func()) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	fn()
+}
+
 // Persist makes everything up to index durable. Some log entries have no
 // commands and never reach Apply, so index may be higher than the newest
 // applied one; it is then recorded.
