@@ -59,8 +59,9 @@ type authorizer struct {
 // the identity. Any goroutine may use the embedded Caller.
 type caller struct {
 	admission.Caller
-	authorizer *authorizer // nil: the call was refused before identify
-	stream     bool        // the token must be verified for each request
+	authorizer *authorizer   // nil: the call was refused before identify
+	stream     bool          // the token must be verified for each request
+	paced      time.Duration // how long a rate has delayed the call
 
 	rules    *auth.Rules    // by which id and err were determined
 	id       state.Identity // the last valid one

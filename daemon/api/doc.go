@@ -12,9 +12,9 @@
 // dispatcher identifies the caller (caller.go), measures the request's size and nesting
 // (internal/protofield), and asks package admission for the call's memory and its turn. A
 // service applies etcd's checks (validate.go), and reads the state through the replica or
-// submits a write (write.go). Package wire encodes the response, and one table translates
-// errors (errors.go). The dispatcher then reports the call to the activity counters and the
-// access log (meter.go). Package browse has the scans of ls, du and grep.
+// submits a write (write.go), within its team's limits (limits.go). Package wire encodes the
+// response, and one table translates errors (errors.go). The dispatcher then reports the call to the
+// activity counters and the access log (meter.go). Package browse has the scans of ls, du and grep.
 //
 // The invariant: a request has the identity of its connection, which the listener has
 // determined. No header can change who a client is, except for a token, which is

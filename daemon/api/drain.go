@@ -44,6 +44,7 @@ func (s *Server) Stop(ctx context.Context) {
 	s.listeners.Close()
 	s.startOnce.Do(func() {}) // waits for a start, or prevents it: no listener needs one now
 	s.streams.stop()
+	s.teams.rates.Close()
 	s.listeners.Drain(ctx, s.silentTimeout, s.handshakeTimeout)
 	s.http.Drain(ctx, httpDrainTimeout)
 

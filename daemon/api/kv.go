@@ -177,7 +177,7 @@ func (s *kvServer) rangeStream(stream *rpcStream) error {
 }
 
 func (s *kvServer) put(ctx context.Context, c call, r *pb.PutRequest) (any, error) {
-	request := write{stores: state.PutCost(r), invalid: checkPut(r)}
+	request := write{request: r, stores: state.PutCost(r), invalid: checkPut(r)}
 	if r.PrevKv || r.IgnoreValue {
 		request.txn = txnOf(&pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: r}})
 	}
@@ -185,7 +185,8 @@ func (s *kvServer) put(ctx context.Context, c call, r *pb.PutRequest) (any, erro
 }
 
 func (s *kvServer) deleteRange(ctx context.Context, c call, r *pb.DeleteRangeRequest) (any, error) {
-	request := write{invalid: checkDeleteRange(r), txn: txnOf(&pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: r}})}
+	txn := txnOf(&pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: r}})
+	request := write{request: r, invalid: checkDeleteRange(r), txn: txn}
 	return s.writer.submit(ctx, c, request, func(id state.Identity) []byte { return state.DeleteRangeCommand(id, r) })
 }
 

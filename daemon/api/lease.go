@@ -44,6 +44,10 @@ func (s *leaseServer) describe(d *description) {
 // leaseGrant chooses the ID and raises the TTL before the proposal: applying a
 // command must be deterministic.
 func (s *leaseServer) leaseGrant(ctx context.Context, c call, r *pb.LeaseGrantRequest) (_ any, err error) {
+	c, err = s.writer.teams.pace(ctx, c, r)
+	if err != nil {
+		return nil, err
+	}
 	releaseSpace, err := s.writer.reserveSpace(ctx, state.LeaseCost)
 	if err != nil {
 		return nil, err
@@ -68,6 +72,10 @@ func (s *leaseServer) leaseGrant(ctx context.Context, c call, r *pb.LeaseGrantRe
 }
 
 func (s *leaseServer) leaseRevoke(ctx context.Context, c call, r *pb.LeaseRevokeRequest) (_ any, err error) {
+	c, err = s.writer.teams.pace(ctx, c, r)
+	if err != nil {
+		return nil, err
+	}
 	if s.recorder.enabled() {
 		reserved, refusal := s.reserveLoggedKeys(ctx, c, r.ID)
 		if refusal != nil {

@@ -128,6 +128,7 @@ func unary[R any, P request[R]](to *description, name string, handle handler[P])
 				err = d.countResponse(tracked, P(&u.message), response)
 			}
 		}
+		c.start = c.start.Add(c.paced) // a team that waits for its rate does not make the member slow
 		took := time.Since(c.start)
 		latency.observe(took, err)
 		err = clientError(d.log, name, err)

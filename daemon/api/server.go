@@ -169,6 +169,7 @@ type Server struct {
 	admission  *admission.Controller
 	replica    *replica
 	authorizer *authorizer
+	teams      *teamLimits
 	recorder   *recorder
 	dispatcher *dispatcher
 	services   services
@@ -213,6 +214,7 @@ func New(c Config) (*Server, error) {
 	m := newMetrics(c.Registerer)
 	s.replica = newReplica(s.lifetime, c, s.admission, s.cores)
 	s.authorizer = &authorizer{replica: s.replica, tokens: c.Machine.Tokens(), jwt: c.JWT, permits: newPermits(c.Machine)}
+	s.teams = newTeamLimits(c)
 	s.recorder = &recorder{machine: c.Machine}
 	tracker := activity.New(c.Machine.Leases())
 	tracker.Users.Export(c.MetricsUsers)
@@ -327,6 +329,7 @@ func (s *Server) start() {
 		s.group.Go(func() { s.streams.watchLeader(s.lifetime, s.config.Node) })
 		s.group.Go(func() { s.streams.watchFence(s.lifetime, s.config.Machine) })
 		s.group.Go(s.sweep)
+		s.group.Go(func() { s.teams.quotas.Run(s.lifetime) })
 		s.group.Go(func() { s.replica.window.Run(s.lifetime) })
 	})
 }

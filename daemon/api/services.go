@@ -28,7 +28,7 @@ type services struct {
 // newServices gives each service the parts of the server that it needs.
 func (s *Server) newServices(m *metrics, alarms *alarmSources) services {
 	c, r := s.config, s.replica
-	w := &writer{replica: r, deletes: c.Deletes, reserve: c.ReserveSpace}
+	w := &writer{replica: r, teams: s.teams, deletes: c.Deletes, reserve: c.ReserveSpace}
 	leases := &leaseServer{
 		replica: r, recorder: s.recorder, writer: w, group: &s.group, minTTL: c.MinLeaseTTL,
 		forwarder: &leaseForwarder{replica: r, keeper: c.LeaseKeeper, toLeader: c.ForwardToLeader}, owners: &s.dispatcher.tracker.Owners,

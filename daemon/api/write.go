@@ -10,6 +10,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/daemon/api/wire"
 	"github.com/cleatd/cleat/internal/state"
@@ -18,20 +19,22 @@ import (
 // writer is the path of every put, delete and writing transaction, from its handler to
 // its proposal:
 //
-//	submit ── storage quota ── etcd's checks ── identity ─┬─────────────────────┬─ propose
-//	                                                      └─ deletes ── reads ──┘
+//	submit ── rate ── storage quota ── etcd's checks ── identity ── prefix quota ─┬─────────────────────┬─ propose
+//	                                                                              └─ deletes ── reads ──┘
 //
 // A plain put takes the upper line, and reads nothing of the keys before its proposal.
 // Other writes are admitted by the disk space that their deletes take (write_deletes.go),
 // and by the memory that they read.
 type writer struct {
 	*replica
+	teams   *teamLimits
 	deletes DeleteQuota                                          // may be nil
 	reserve func(context.Context, int) (release func(), ok bool) // Config.ReserveSpace
 }
 
 // write describes a request that changes keys.
 type write struct {
+	request proto.Message
 	stores  int            // bytes, as the storage quota counts them
 	invalid error          // the result of etcd's checks
 	txn     *pb.TxnRequest // reads and deletes the same as the request; nil for a plain put
@@ -40,6 +43,10 @@ type write struct {
 // submit admits and proposes a write, and returns its response. The order of the steps is
 // the order of etcd's errors. command encodes the request.
 func (w *writer) submit(ctx context.Context, c call, r write, command func(state.Identity) []byte) (_ any, err error) {
+	c, err = w.teams.pace(ctx, c, r.request)
+	if err != nil {
+		return nil, err
+	}
 	releaseSpace, err := w.reserveSpace(ctx, r.stores)
 	if err != nil {
 		return nil, err
@@ -52,6 +59,11 @@ func (w *writer) submit(ctx context.Context, c call, r write, command func(state
 	if err != nil {
 		return nil, err
 	}
+	release, err := w.teams.admitPuts(ctx, c, id, r.request)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
 	if r.txn == nil {
 		return w.write(ctx, c, command(id))
 	}
@@ -59,7 +71,7 @@ func (w *writer) submit(ctx context.Context, c call, r write, command func(state
 }
 
 func (w *writer) submitTxn(ctx context.Context, c call, r *pb.TxnRequest) (any, error) {
-	request := write{stores: state.TxnCost(r), invalid: w.checkTxn(r), txn: r}
+	request := write{request: r, stores: state.TxnCost(r), invalid: w.checkTxn(r), txn: r}
 	return w.submit(ctx, c, request, func(id state.Identity) []byte { return state.TxnCommand(id, r) })
 }
 
