@@ -116,6 +116,7 @@ func needsRoot(request any) bool {
 		*pb.AuthUserChangePasswordRequest, *pb.AuthUserGrantRoleRequest, *pb.AuthUserRevokeRoleRequest,
 		*pb.AuthRoleAddRequest, *pb.AuthRoleGetRequest, *pb.AuthRoleListRequest, *pb.AuthRoleDeleteRequest,
 		*pb.AuthRoleGrantPermissionRequest, *pb.AuthRoleRevokePermissionRequest,
+		*admin.ReadAccessRequest, *admin.ApplyAccessRequest,
 		*admin.ReportRequest, *admin.LeasesRequest, *admin.LocksRequest:
 		return true
 	}

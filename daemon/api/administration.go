@@ -169,6 +169,8 @@ func describeAdministration(request any) (subject string, changes bool) {
 		return fmt.Sprintf("%v %v %s", r.Action, r.Alarm, hexid.Short(r.MemberID)), r.Action != pb.AlarmRequest_GET
 	case *admin.FenceRequest:
 		return fmt.Sprintf("%v %s", r.Action, hexid.Short(r.Successor)), r.Action != admin.FenceRequest_GET
+	case *admin.ApplyAccessRequest:
+		return describeDelta(r), true
 	case *pb.MemberAddRequest:
 		return strings.Join(r.PeerURLs, ","), true
 	case *pb.MemberUpdateRequest:

@@ -123,6 +123,13 @@ func requests() map[string]proto.Message {
 	all[admin.Activity_Locks_FullMethodName] = &admin.LocksRequest{Prefix: []byte("l"), Limit: 3}
 	all[admin.Source_Revocations_FullMethodName] = &admin.SourceRevocationsRequest{Known: []byte("a")}
 	all[admin.Source_Fence_FullMethodName] = &admin.FenceRequest{Action: admin.FenceRequest_LIFT, Successor: 7, Index: 1}
+	all[admin.Access_ReadAccess_FullMethodName] = &admin.ReadAccessRequest{}
+	all[admin.Access_ApplyAccess_FullMethodName] = &admin.ApplyAccessRequest{
+		From:   &admin.AccessVersion{AuthRevision: 1},
+		Users:  []*admin.AccessUser{{Name: []byte("a"), Roles: []*admin.GrantedRole{{Name: []byte("a")}}}},
+		Roles:  []*admin.AccessRole{{Name: []byte("a"), Permissions: []*admin.AccessPermission{{Key: []byte("a")}}}},
+		Limits: &admin.AccessLimits{Quotas: []*admin.PrefixQuota{{Prefix: []byte("z"), Bytes: 1 << 30}}},
+	}
 	all[admin.Source_Lineage_FullMethodName] = &admin.LineageRequest{}
 	all[admin.Browse_List_FullMethodName] = &admin.ListRequest{Prefix: []byte("a"), Start: []byte("ab"), Limit: 3, NamespaceLength: 1}
 	all[admin.Browse_Usage_FullMethodName] = &admin.UsageRequest{Prefix: []byte("a"), Depth: 2, Limit: 3}

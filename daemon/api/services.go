@@ -23,6 +23,7 @@ type services struct {
 	browse      *browseServer
 	source      *sourceServer
 	activity    *activityServer
+	access      *accessServer
 }
 
 // newServices gives each service the parts of the server that it needs.
@@ -53,6 +54,7 @@ func (s *Server) newServices(m *metrics, alarms *alarmSources) services {
 		history:     &historyServer{r},
 		browse:      &browseServer{r},
 		source:      &sourceServer{r},
+		access:      &accessServer{r},
 	}
 }
 
@@ -69,6 +71,7 @@ func (s services) describe(d *dispatcher) []*grpc.ServiceDesc {
 		d.describe(historyService, s.history.describe),
 		d.describe(browseService, s.browse.describe),
 		d.describe(sourceService, s.source.describe),
+		d.describe(accessService, s.access.describe),
 		d.describe(activityService, s.activity.describe),
 	}
 }

@@ -25,7 +25,7 @@ func (k kind) needsAdmin() bool {
 
 func (k kind) changesRules() bool { return k.isAuth() && k != kindAuthenticate }
 
-func (k kind) isAuth() bool { return k >= kindAuthEnable && k <= kindRoleRevoke }
+func (k kind) isAuth() bool { return k >= kindAuthEnable && k <= kindAccess }
 
 // AuthCommand returns the command for a changing request of etcd's Auth
 // service. The request contains hashes instead of passwords.
@@ -157,6 +157,8 @@ func (a *applier) dispatchAuth(k kind, body []byte) (Reply, error) {
 		})
 	case kindRoleGrant:
 		return with(body, &pb.AuthRoleGrantPermissionRequest{}, a.roleGrant)
+	case kindAccess:
+		return a.changeAccess(body)
 	}
 	return with(body, &pb.AuthRoleRevokePermissionRequest{}, func(r *pb.AuthRoleRevokePermissionRequest) (Reply, error) {
 		return a.changedRules(a.rules.RevokePermission(w, r.Role, r.Key, r.RangeEnd))

@@ -89,6 +89,7 @@ const (
 	kindRoleDelete
 	kindRoleGrant
 	kindRoleRevoke
+	kindAccess // see access.go
 )
 
 // Commands of a cluster that follows another one (see follow.go).

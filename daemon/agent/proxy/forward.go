@@ -32,7 +32,7 @@ import (
 // their descriptors.
 var knownMethods = sync.OnceValue(func() map[string]protoreflect.MethodDescriptor {
 	known := map[string]protoreflect.MethodDescriptor{}
-	for _, file := range []protoreflect.FileDescriptor{pb.File_rpc_proto, recipe.File_lock_proto, recipe.File_election_proto, admin.File_admin_proto, admin.File_browse_proto, admin.File_activity_proto} {
+	for _, file := range []protoreflect.FileDescriptor{pb.File_rpc_proto, recipe.File_lock_proto, recipe.File_election_proto, admin.File_admin_proto, admin.File_browse_proto, admin.File_activity_proto, admin.File_access_proto} {
 		for i := range file.Services().Len() {
 			service := file.Services().Get(i)
 			for j := range service.Methods().Len() {
@@ -227,7 +227,8 @@ func localMembers(down *call, m *message) (*message, error) {
 // readMethods are the unary methods that change nothing.
 var readMethods = methodSet("/etcdserverpb.", "KV/Range", "Lease/LeaseTimeToLive", "Lease/LeaseLeases",
 	"Auth/UserList", "Auth/UserGet", "Auth/RoleList", "Auth/RoleGet", "Cluster/MemberList", "Maintenance/Status").
-	with("/cleat.admin.v1.Activity/", "Report", "Leases", "Locks")
+	with("/cleat.admin.v1.Activity/", "Report", "Leases", "Locks").
+	with("/cleat.admin.v1.Access/", "ReadAccess")
 
 // isRead reports whether a request is safe to retry.
 func isRead(method string, m *message) bool {
