@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math"
 	"regexp"
 	"slices"
 	"strconv"
@@ -15,6 +14,7 @@ import (
 	"unicode"
 
 	"github.com/cleatd/cleat/internal/duration"
+	"github.com/cleatd/cleat/internal/usertext"
 )
 
 // Set parses a value into c. On an error c is unchanged.
@@ -113,47 +113,12 @@ func (s Setting) parseNumber(v string, bits int) (int64, error) {
 	case errors.Is(err, strconv.ErrRange):
 		return 0, fmt.Errorf("%s is out of range", v)
 	case strings.HasSuffix(s.Name, "-bytes"):
-		return parseBytes(v)
+		return usertext.ParseSize(v)
 	case s.Name == "auth-token-ttl":
 		if ttl, err := duration.Seconds(v); err == nil {
 			return ttl, nil
 		}
 		return 0, fmt.Errorf("%q is not a number of seconds, or a duration such as 5m", v)
 	}
-	return 0, fmt.Errorf("%q is not a whole number%s", v, withoutSeparators(v))
-}
-
-// withoutSeparators advises on a number such as 1,000, which is 1 in some locales.
-func withoutSeparators(v string) string {
-	if strings.Trim(v, "0123456789") == v || strings.Trim(v, "0123456789.,' ") != "" {
-		return ""
-	}
-	return "; write it without separators"
-}
-
-var (
-	sizeWithUnit = regexp.MustCompile(`(?i)^([0-9]+(?:\.[0-9]+)?)\s*([kmgt])(ib?|b)?$`)
-	exponents    = map[string]float64{"K": 1, "M": 2, "G": 3, "T": 4}
-)
-
-// parseBytes reads a size with a unit. It refuses 2G, which is 2GB to some programs
-// and 2GiB to others.
-func parseBytes(v string) (int64, error) {
-	found := sizeWithUnit.FindStringSubmatch(v)
-	if found == nil {
-		return 0, fmt.Errorf("%q is not a number of bytes, or a size such as 8GB or 512MiB%s", v, withoutSeparators(v))
-	}
-	number, prefix, base := found[1], strings.ToUpper(found[2]), 1000.0
-	switch strings.ToLower(found[3]) {
-	case "":
-		return 0, fmt.Errorf("%[1]q may mean two sizes; write %[2]s%[3]sB (powers of 1000) or %[2]s%[3]siB (powers of 1024)", v, number, prefix)
-	case "i", "ib":
-		base = 1024
-	}
-	n, err := strconv.ParseFloat(number, 64)
-	n *= math.Pow(base, exponents[prefix])
-	if err != nil || n >= math.MaxInt64 {
-		return 0, fmt.Errorf("%s is out of range", v)
-	}
-	return int64(n), nil
+	return 0, fmt.Errorf("%q is not a whole number%s", v, usertext.WithoutSeparators(v))
 }
