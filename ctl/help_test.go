@@ -12,7 +12,7 @@ import (
 )
 
 func TestHelp_FitsOnAScreenAndHasAnExample(t *testing.T) {
-	pages := []string{"", "lease", "endpoint", "cert", "context", "member", "token", "auth", "user", "role", "snapshot", "backup", "alarm", "downgrade", "check"}
+	pages := []string{"", "lease", "endpoint", "cert", "context", "member", "token", "access", "auth", "user", "role", "snapshot", "backup", "alarm", "downgrade", "check"}
 	for name := range leaves(newApp(nil, io.Discard, io.Discard).Commands) {
 		pages = append(pages, name)
 	}

@@ -33,7 +33,7 @@ func refuseDump(root *yaml.Node) error {
 	lacks := func(path string) bool { return !hasPath(root, path) }
 	for _, d := range dumps {
 		if !slices.ContainsFunc(strings.Fields(d.paths), lacks) {
-			return errorAt(root.Line, "this is the output of %s, whose fields are not keys: %s", d.command, d.next)
+			return ErrorAt(root.Line, "this is the output of %s, whose fields are not keys: %s", d.command, d.next)
 		}
 	}
 	return nil

@@ -114,14 +114,14 @@ func parseEnv(data []byte) (*File, error) {
 	b := builder{file: File{Foreign: true, IsEnv: true}}
 	for a, err := range usertext.Assignments(string(data)) {
 		if syntax, ok := errors.AsType[*usertext.SyntaxError](err); ok {
-			return nil, errorAt(syntax.Line, "%s", syntax.Reason)
+			return nil, ErrorAt(syntax.Line, "%s", syntax.Reason)
 		}
 		if err := b.add(a.Name, a.Value, a.Line); err != nil {
 			return nil, err
 		}
 	}
 	if len(b.file.Entries) == 0 {
-		return nil, errorAt(1, "the file is empty")
+		return nil, ErrorAt(1, "the file is empty")
 	}
 	return b.finish(), nil
 }

@@ -30,7 +30,7 @@ var clusterID = regexp.MustCompile(`^([0-9a-f]{12,16}|any)$`)
 
 func parseExport(root *yaml.Node, text []byte) (*File, error) {
 	if root.Kind != yaml.MappingNode {
-		return nil, errorAt(root.Line, `expected the fields "prefix" and "keys", as cleatctl export writes them`)
+		return nil, ErrorAt(root.Line, `expected the fields "prefix" and "keys", as cleatctl export writes them`)
 	}
 	p := parser{fields: map[string]bool{}}
 	for pair := range slices.Chunk(root.Content, 2) {
@@ -40,10 +40,10 @@ func parseExport(root *yaml.Node, text []byte) (*File, error) {
 	}
 	switch last := lineAt(text, len(text)-1); {
 	case !p.fields["keys"]:
-		return nil, errorAt(last, `the field "keys" is missing`)
+		return nil, ErrorAt(last, `the field "keys" is missing`)
 	case p.fields["end"] && (isJSON(text) || root.Content[len(root.Content)-2].Value != "keys"): // tools may sort the fields
 	case p.fields["end"] || p.fields["revision"] || p.fields["cluster"] && !isJSON(text): // truncated JSON is invalid
-		return nil, errorAt(last, `the file seems truncated: with "cluster" or "revision", its last field must be "end: true"`)
+		return nil, ErrorAt(last, `the file seems truncated: with "cluster" or "revision", its last field must be "end: true"`)
 	case p.blank != 0:
 		return nil, wrongFieldAt(p.blank, needsEntries)
 	}
@@ -66,7 +66,7 @@ var appendedText = regexp.MustCompile(`(?m)^keys:(?s:.*)^end:[ \t]+(?i:true)(?:\
 
 func (p *parser) field(name, value *yaml.Node) (err error) {
 	if p.fields[name.Value] {
-		return errorAt(name.Line, "duplicate field %q", name.Value)
+		return ErrorAt(name.Line, "duplicate field %q", name.Value)
 	}
 	p.fields[name.Value] = true
 	switch name.Value {
@@ -74,7 +74,7 @@ func (p *parser) field(name, value *yaml.Node) (err error) {
 		return p.entries(value, name.Value != "keys")
 	case "prefix":
 		p.file.HasPrefix = true
-		p.file.Prefix, err = textOf(value)
+		p.file.Prefix, err = Text(value)
 	case "cluster":
 		p.file.Cluster, err = strconv.ParseUint(value.Value, 16, 64)
 		if err != nil && value.Value != "any" {
@@ -88,11 +88,11 @@ func (p *parser) field(name, value *yaml.Node) (err error) {
 		}
 	case "end":
 		if !strings.EqualFold(value.Value, "true") {
-			return errorAt(name.Line, `expected "end: true", with all keys above it`)
+			return ErrorAt(name.Line, `expected "end: true", with all keys above it`)
 		}
 	default:
 		if p.fields["keys"] && p.fields["end"] {
-			return errorAt(name.Line, afterEnd)
+			return ErrorAt(name.Line, afterEnd)
 		}
 		return wrongFieldAt(name.Line, `unknown field %.80q: the fields are prefix, cluster, revision, keys and end; indent keys below "keys"`, name.Value)
 	}
@@ -108,14 +108,14 @@ func (p *parser) entries(keys *yaml.Node, encoded bool) error {
 		return wrongFieldAt(keys.Line, needsEntries)
 	}
 	for pair := range slices.Chunk(keys.Content, 2) {
-		name, err := textOf(pair[0])
+		name, err := Text(pair[0])
 		if err == nil && encoded {
-			name, err = decodeBase64(pair[0])
+			name, err = DecodeBase64(pair[0])
 		}
 		if err != nil {
 			return err
 		}
-		value, err := textOf(pair[1])
+		value, err := Text(pair[1])
 		if err == nil {
 			err = p.add(name, value, pair[0].Line)
 		}
@@ -128,40 +128,46 @@ func (p *parser) entries(keys *yaml.Node, encoded bool) error {
 
 const unsupportedTag = "unsupported tag: quote text that begins with !"
 
-// The tags of scalars that the decoders leave to textOf.
+// The tags of scalars that the decoders leave to Text.
 const (
 	nullTag       = "null" // JSON's
 	foldedListTag = "list" // list items that YAML has joined to an unquoted value
 )
 
-// textOf refuses the syntax with which YAML would drop a part of an unquoted value, such as
-// a password that begins with &, ! or #.
-func textOf(n *yaml.Node) (string, error) {
+// IsNull reports whether a node is JSON's null, or unquoted text that YAML reads as null.
+func IsNull(n *yaml.Node) bool {
+	return n.Kind == yaml.ScalarNode && (n.Tag == nullTag || n.Tag == "!!null")
+}
+
+// Text returns the bytes of a scalar, or of {"base64": ...}. It refuses the syntax with which YAML
+// would drop a part of an unquoted value, such as a password that begins with &, ! or #.
+func Text(n *yaml.Node) (string, error) {
 	switch {
 	case n.Kind == yaml.AliasNode || n.Anchor != "":
-		return "", errorAt(n.Line, noAliases)
+		return "", ErrorAt(n.Line, noAliases)
 	case n.Kind == yaml.MappingNode && n.Style == yaml.FlowStyle && len(n.Content) == 2 && n.Content[0].Value == "base64" && n.Content[1].Tag == "!!str":
-		return decodeBase64(n.Content[1])
+		return DecodeBase64(n.Content[1])
 	case n.Kind != yaml.ScalarNode:
-		return "", errorAt(n.Line, "a value is text, not a list or mapping: quote it, or write nested keys as parent/child")
+		return "", ErrorAt(n.Line, "a value is text, not a list or mapping: quote it, or write nested keys as parent/child")
 	case n.Tag == nullTag:
-		return "", errorAt(n.Line, `null is not a value: write "" for an empty one, or remove the key`)
+		return "", ErrorAt(n.Line, `null is not a value: write "" for an empty one, or remove the key`)
 	case n.Tag == foldedListTag:
-		return "", errorAt(n.Line, "a list follows the value: remove one of them, or write | before text of several lines")
+		return "", ErrorAt(n.Line, "a list follows the value: remove one of them, or write | before text of several lines")
 	case n.Tag == "!!binary":
-		return decodeBase64(n)
+		return DecodeBase64(n)
 	case n.Style&yaml.TaggedStyle != 0 && n.Tag != "!!str":
-		return "", errorAt(n.Line, unsupportedTag)
+		return "", ErrorAt(n.Line, unsupportedTag)
 	case n.Style == 0 && n.Value == "":
-		return "", errorAt(n.Line, `the value is missing: write "" for an empty one, and quote text that begins with #`)
+		return "", ErrorAt(n.Line, `the value is missing: write "" for an empty one, and quote text that begins with #`)
 	}
 	return n.Value, nil
 }
 
-func decodeBase64(n *yaml.Node) (string, error) {
+// DecodeBase64 returns the bytes that a scalar has in base64.
+func DecodeBase64(n *yaml.Node) (string, error) {
 	data, err := base64.StdEncoding.DecodeString(strings.Join(strings.Fields(n.Value), ""))
 	if err != nil {
-		return "", errorAt(n.Line, "%v", err)
+		return "", ErrorAt(n.Line, "%v", err)
 	}
 	return string(data), nil
 }

@@ -25,13 +25,13 @@ func (f *File) JSON() []byte {
 		End        bool           `json:"end,omitempty"`
 	}{Revision: f.Revision, Keys: map[string]any{}, Base64Keys: map[string]any{}, End: f.hasOrigin()}
 	if f.HasPrefix {
-		document.Prefix = jsonValue(f.Prefix)
+		document.Prefix = JSONValue(f.Prefix)
 	}
 	if f.Cluster != 0 {
 		document.Cluster = fmt.Sprintf("%x", f.Cluster)
 	}
 	for _, entry := range f.Entries {
-		if value := jsonValue(string(entry.Value)); utf8.ValidString(entry.Name) {
+		if value := JSONValue(string(entry.Value)); utf8.ValidString(entry.Name) {
 			document.Keys[entry.Name] = value
 		} else {
 			document.Base64Keys[encodeBase64(entry.Name)] = value
@@ -45,7 +45,8 @@ func (f *File) JSON() []byte {
 	return out.Bytes()
 }
 
-func jsonValue(text string) any {
+// JSONValue returns any bytes as a value that JSON can encode and [Text] reads.
+func JSONValue(text string) any {
 	if utf8.ValidString(text) {
 		return text
 	}
@@ -56,7 +57,7 @@ func jsonValue(text string) any {
 func decodeJSON(data []byte) (*yaml.Node, error) {
 	// Only Unmarshal reports exact offsets and limits the depth.
 	if syntax, ok := errors.AsType[*json.SyntaxError](json.Unmarshal(data, new(struct{}))); ok {
-		return nil, errorAt(lineAt(data, int(syntax.Offset)-1), "invalid JSON: %v", syntax)
+		return nil, ErrorAt(lineAt(data, int(syntax.Offset)-1), "invalid JSON: %v", syntax)
 	}
 	r := jsonReader{decoder: json.NewDecoder(bytes.NewReader(data)), data: data, line: 1}
 	r.decoder.UseNumber()
@@ -73,7 +74,7 @@ type jsonReader struct {
 func (r *jsonReader) node() (*yaml.Node, error) {
 	token, err := r.decoder.Token()
 	if err != nil {
-		return nil, errorAt(r.line, "invalid JSON: %v", err)
+		return nil, ErrorAt(r.line, "invalid JSON: %v", err)
 	}
 	raw := r.data[r.offset:r.decoder.InputOffset()]
 	r.offset, r.line = r.decoder.InputOffset(), r.line+bytes.Count(raw, []byte("\n"))
@@ -91,7 +92,7 @@ func (r *jsonReader) node() (*yaml.Node, error) {
 	}
 	text := fmt.Sprint(token)
 	if n := strings.Count(text, "\ufffd"); n > 0 && n > bytes.Count(raw, []byte("\ufffd"))+bytes.Count(bytes.ToLower(raw), []byte(`\ufffd`)) {
-		return nil, errorAt(r.line, `unpaired surrogate: write binary data as {"base64": "..."}`)
+		return nil, ErrorAt(r.line, `unpaired surrogate: write binary data as {"base64": "..."}`)
 	}
 	return &yaml.Node{Kind: yaml.ScalarNode, Style: yaml.DoubleQuotedStyle, Tag: tag, Value: text, Line: r.line}, nil
 }

@@ -71,11 +71,12 @@ type Error struct {
 
 func (e *Error) Error() string { return fmt.Sprintf("%s:%d: %s", e.File, e.Line, e.Reason) }
 
-func errorAt(line int, format string, args ...any) error {
+// ErrorAt returns an [Error] without a file name, which [Read], [Parse] and [Decode] add.
+func ErrorAt(line int, format string, args ...any) error {
 	return &Error{Line: max(line, 1), Reason: fmt.Sprintf(format, args...)}
 }
 
-// wrongFieldAt is errorAt for a field that an export does not have, or not with such a value.
+// wrongFieldAt is ErrorAt for a field that an export does not have, or not with such a value.
 func wrongFieldAt(line int, format string, args ...any) error {
 	return &Error{Line: max(line, 1), Reason: fmt.Sprintf(format, args...), mayBeNested: true}
 }
@@ -125,6 +126,23 @@ func Parse(name string, data []byte) (*File, error) {
 		}
 		return parseExport(root, text)
 	})
+}
+
+// Decode reads YAML or JSON of another kind than keys, with the encodings, limits and errors of
+// [Parse], and calls parse with its root.
+func Decode(name string, r io.Reader, parse func(root *yaml.Node) error) error {
+	data, err := io.ReadAll(io.LimitReader(r, MaxBytes+1))
+	if err != nil {
+		return err
+	}
+	_, err = parseText(name, data, func(text []byte) (*File, error) {
+		root, err := decode(text)
+		if err != nil {
+			return nil, err
+		}
+		return nil, parse(root)
+	})
+	return err
 }
 
 // parseText calls parse with valid UTF-8.
@@ -181,7 +199,7 @@ const duplicateKey = "duplicate key %.200q, first in line %d"
 
 func (b *builder) add(name, value string, line int) error {
 	if first, ok := b.lines[name]; ok {
-		return errorAt(line, duplicateKey, name, first)
+		return ErrorAt(line, duplicateKey, name, first)
 	}
 	b.size += len(name) + len(value)
 	if b.size > MaxBytes || len(b.lines) == MaxKeys {

@@ -31,9 +31,9 @@ type flattener struct {
 func flatten(root *yaml.Node) (*File, error) {
 	switch {
 	case root.Kind != yaml.MappingNode && root.Kind != yaml.SequenceNode:
-		return nil, errorAt(root.Line, `expected YAML with "name: value", JSON, or lines of the form NAME=value`)
+		return nil, ErrorAt(root.Line, `expected YAML with "name: value", JSON, or lines of the form NAME=value`)
 	case len(root.Content) == 0:
-		return nil, errorAt(root.Line, "the file is empty")
+		return nil, ErrorAt(root.Line, "the file is empty")
 	}
 	f := flattener{file: File{Foreign: true, lists: map[string]int{}}, aliased: map[*yaml.Node]bool{}}
 	f.findAliases(root)
@@ -79,9 +79,9 @@ func (f *flattener) value(name string, key, value *yaml.Node, depth int) (err er
 	}
 	switch {
 	case depth > maxDepth:
-		return errorAt(n.Line, tooDeep)
+		return ErrorAt(n.Line, tooDeep)
 	case n.Kind != yaml.ScalarNode && n.Style&yaml.TaggedStyle != 0:
-		return errorAt(n.Line, unsupportedTag)
+		return ErrorAt(n.Line, unsupportedTag)
 	case len(n.Content) > 0:
 		return f.children(name+"/", &n, depth+1)
 	case n.Kind == yaml.SequenceNode:
@@ -90,7 +90,7 @@ func (f *flattener) value(name string, key, value *yaml.Node, depth int) (err er
 	case n.Tag == nullTag:
 		text = "null"
 	case n.Style != 0 || n.Value != "" || n.Anchor != "" || gluedComment.MatchString(key.LineComment+n.LineComment):
-		text, err = textOf(&n)
+		text, err = Text(&n)
 		if err != nil {
 			return err
 		}
@@ -107,7 +107,7 @@ type pair struct {
 // merged mapping overrides a later one.
 func (f *flattener) pairs(mapping *yaml.Node, depth int) (all []pair, err error) {
 	if depth > maxDepth {
-		return nil, errorAt(mapping.Line, tooDeep)
+		return nil, ErrorAt(mapping.Line, tooDeep)
 	}
 	var sources []*yaml.Node
 	lines := map[string]int{}
@@ -120,18 +120,18 @@ func (f *flattener) pairs(mapping *yaml.Node, depth int) (all []pair, err error)
 			sources = append(sources, p[1])
 			continue
 		}
-		name, err := textOf(p[0])
+		name, err := Text(p[0])
 		if err != nil {
 			return nil, err
 		}
 		if lines[name] != 0 {
-			return nil, errorAt(p[0].Line, duplicateKey, name, lines[name])
+			return nil, ErrorAt(p[0].Line, duplicateKey, name, lines[name])
 		}
 		lines[name], all = p[0].Line, append(all, pair{name, p[0], p[1]})
 	}
 	for _, source := range sources {
 		if cmp.Or(source.Alias, source).Kind != yaml.MappingNode {
-			return nil, errorAt(source.Line, "<< needs a mapping")
+			return nil, ErrorAt(source.Line, "<< needs a mapping")
 		}
 		merged, err := f.pairs(cmp.Or(source.Alias, source), depth+1)
 		f.merged += 1 + len(merged)

@@ -23,7 +23,7 @@ func decodeYAML(data []byte) (*yaml.Node, error) {
 		return unicode.IsControl(r) && r != '\n' && r != '\r' && r != '\t' || r == '\u2028' || r == '\u2029'
 	}); at >= 0 {
 		r, _ := utf8.DecodeRune(data[at:])
-		return nil, errorAt(lineAt(data, at), "control character: remove it, or write it in double quotes as %q", string(r))
+		return nil, ErrorAt(lineAt(data, at), "control character: remove it, or write it in double quotes as %q", string(r))
 	}
 	data = version12.ReplaceAll(data, []byte("${1}1.1")) // the library refuses 1.2, which reads text alike
 	if bytes.Contains(data, []byte(`\/`)) {
@@ -64,14 +64,14 @@ func decodeDocument(data []byte) (*yaml.Node, error) {
 		var document yaml.Node
 		switch err := decoder.Decode(&document); {
 		case errors.Is(err, io.EOF) && root == nil:
-			return nil, errorAt(1, "the file is empty")
+			return nil, ErrorAt(1, "the file is empty")
 		case errors.Is(err, io.EOF):
 			return root, nil
 		case err != nil:
 			return nil, yamlError(data, err)
 		case document.Content[0].Tag == "!!null": // a stray ---
 		case root != nil:
-			return nil, errorAt(document.Line, "a second YAML document: put each into a file of its own, and apply those that you need")
+			return nil, ErrorAt(document.Line, "a second YAML document: put each into a file of its own, and apply those that you need")
 		default:
 			root = document.Content[0]
 		}
@@ -147,16 +147,16 @@ var pastedText = []struct {
 // yamlError finds the line of a syntax error, which the library has only as text.
 func yamlError(data []byte, err error) error {
 	if found := unknownAnchor.FindStringSubmatch(err.Error()); found != nil {
-		return errorAt(lineAt(data, bytes.Index(data, []byte("*"+found[1]))), noAliases)
+		return ErrorAt(lineAt(data, bytes.Index(data, []byte("*"+found[1]))), noAliases)
 	}
 	found := yamlMessage.FindStringSubmatch(err.Error())
 	for _, pasted := range pastedText {
 		if at := pasted.pattern.FindIndex(data); at != nil {
-			return errorAt(lineAt(data, at[0]), "%s", pasted.advice)
+			return ErrorAt(lineAt(data, at[0]), "%s", pasted.advice)
 		}
 	}
 	if at := appendedText.FindIndex(data); at != nil {
-		return errorAt(lineAt(data, at[1]-1), afterEnd)
+		return ErrorAt(lineAt(data, at[1]-1), afterEnd)
 	}
 	line, _ := strconv.Atoi(found[1]) // the first line has no number
 	if strings.Contains(found[2], "expected ',' or") {
@@ -165,7 +165,7 @@ func yamlError(data []byte, err error) error {
 	if strings.Contains(found[2], "expected key") || strings.Contains(found[2], "tab character") {
 		line = failingLine(data, err) // the library names the start of the mapping or of the previous value
 	}
-	return errorAt(line, `%s: indent keys equally with spaces, and quote values with special characters`, found[2])
+	return ErrorAt(line, `%s: indent keys equally with spaces, and quote values with special characters`, found[2])
 }
 
 // failingLine parses again to see how far the library reads, and then steps back over its

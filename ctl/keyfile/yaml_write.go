@@ -80,6 +80,14 @@ func YAMLValue(text, indent string) string {
 	return string(block)
 }
 
+// YAMLFlowValue returns any bytes as a YAML scalar on one line, for use inside [] or {}.
+func YAMLFlowValue(text string) string {
+	if isPlain(text) && strings.ContainsAny(text, ",:") {
+		return strconv.Quote(text)
+	}
+	return yamlScalar(text)
+}
+
 // quoteLines writes each line of a text on a line of its own, in double quotes. It escapes the line
 // breaks that it adds, because YAML would fold them into spaces.
 func quoteLines(text, indent string) string {

@@ -8,6 +8,8 @@ import (
 	"io"
 	"os"
 
+	"github.com/urfave/cli/v2"
+
 	"github.com/cleatd/cleat/ctl/cmdline"
 	"github.com/cleatd/cleat/internal/durable"
 )
@@ -16,6 +18,15 @@ import (
 // standard output. Commands then keep their messages out of the data.
 func IsStdout(path string) bool {
 	return path == "-" || path == "/dev/stdout" || path == "/dev/fd/1" || path == "/proc/self/fd/1"
+}
+
+// CheckExportPath refuses to replace a file with content, unless the command's --force is set.
+func CheckExportPath(c *cli.Context, path string) error {
+	info, err := os.Stat(path)
+	if err == nil && !IsStdout(path) && info.Mode().IsRegular() && info.Size() > 0 && !c.Bool("force") {
+		return fmt.Errorf("%s exists and may have edits: use another name, or --force to replace it", path)
+	}
+	return nil
 }
 
 // WriteFile writes a whole file. A replaced file keeps its owner, group and mode,

@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -23,6 +24,36 @@ const (
 	Changed Kind = "changed"
 	Deleted Kind = "deleted"
 )
+
+// Counts are the numbers of changes by kind.
+type Counts struct {
+	Added   int `json:"added"`
+	Changed int `json:"changed"`
+	Deleted int `json:"deleted"`
+}
+
+// Add counts one change.
+func (n *Counts) Add(kind Kind) {
+	switch kind {
+	case Added:
+		n.Added++
+	case Changed:
+		n.Changed++
+	case Deleted:
+		n.Deleted++
+	}
+}
+
+// Total returns the number of all changes.
+func (n Counts) Total() int { return n.Added + n.Changed + n.Deleted }
+
+// String returns the last line of a difference.
+func (n Counts) String() string {
+	if n.Total() == 0 {
+		return "No changes"
+	}
+	return fmt.Sprintf("%d added, %d changed, %d deleted", n.Added, n.Changed, n.Deleted)
+}
 
 // Change is the difference of one key.
 type Change struct {

@@ -156,6 +156,8 @@ func users() fixture {
 	return fixture{"users", 83, loadUsers, []feature{
 		reading("get a user and its role", constant, everyAPI, getUser),
 		reading("list users and roles", linear, everyAPI, listUsers),
+		reading("access export", linear, cleatctl, ctl(all, "allow: ", "access export")),
+		writing("access apply", linear, cleatctl, steps(applyAccess("read"), applyAccess("readwrite"))).withSetup(writeAccess),
 		writing("add and delete a user", constant, everyAPI, addAndDeleteUser),
 		writing("grant and revoke a permission", constant, everyAPI, grantAndRevokePermission),
 	}}

@@ -87,3 +87,19 @@ func withToken(do step) step {
 		return do(metadata.AppendToOutgoingContext(ctx, "token", t.token), t)
 	}
 }
+
+// writeAccess writes two access files, which differ in the permission of every team.
+func writeAccess(_ context.Context, t *target) (err error) {
+	for _, allow := range []string{"read", "readwrite"} {
+		text := []byte("roles:\n")
+		for i := range t.size {
+			text = fmt.Appendf(text, "  %s: {permissions: [{allow: %s, key: %s}]}\n", team(i), allow, fleetKey(i))
+		}
+		err = errors.Join(err, writeFile(t.member.dir, allow+".yaml", string(text)))
+	}
+	return err
+}
+
+func applyAccess(name string) step {
+	return ctl(all, "changed role", "access apply $DIR/"+name+".yaml")
+}

@@ -3,9 +3,9 @@
 // Package access has cleatctl's access control commands: they manage users and roles,
 // tokens, certificates and the cluster CA, and show the audit log.
 //
-// Users and roles use etcd's API, over any connection. All others use the Unix socket, even
-// if the environment names endpoints. The private key of a client certificate is created
-// here and never sent to a member.
+// Users and roles use etcd's API, and the access file the service Access, over any connection.
+// All others use the Unix socket, even if the environment names endpoints. The private key of a
+// client certificate is created here and never sent to a member.
 package access
 
 import (
@@ -24,7 +24,8 @@ import (
 // Commands returns the commands in the order of the help.
 func Commands() []*cli.Command {
 	return []*cli.Command{
-		authCommand(), userCommand(), roleCommand(), tokenCommand(), certCommand(), caCommand(), auditCommand(),
+		accessCommand(), authCommand(), userCommand(), roleCommand(),
+		tokenCommand(), certCommand(), caCommand(), auditCommand(),
 	}
 }
 

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/ctl/accessfile"
 	"github.com/cleatd/cleat/ctl/activity"
 	"github.com/cleatd/cleat/ctl/cmdline"
 	"github.com/cleatd/cleat/ctl/connect"
@@ -28,17 +29,26 @@ const recentRequest = time.Minute
 // maxShutOutHosts limits the hosts that are named for one user.
 const maxShutOutHosts = 5
 
+// standing is what the rules give a user.
+type standing struct{ exists, isRoot, hasPermission bool }
+
+// shutOutCheck describes a change of the rules to findShutOut.
+type shutOutCheck struct {
+	applies func() bool                                      // whether the change can shut anybody out
+	why     func(user string, wildcard bool) (string, error) // "" if it does not shut that user out
+}
+
 // confirmShutOut names the connected clients that lose all access when authentication is
 // enabled. It fails only if the user declines: scripts must work as with etcdctl.
 func confirmShutOut(ctx context.Context, s *connect.Session) error {
-	warnings, err := findShutOut(ctx, s)
-	if err != nil {
-		warnings = append(warnings, "cannot tell which clients will be shut out: "+cmdline.MemberMessage(err))
-	}
-	for _, warning := range warnings {
-		terminal.Note(s.CLI, "warning: %s", warning)
-	}
-	if len(warnings) == 0 {
+	warned := warnOfShutOut(ctx, s, shutOutCheck{
+		applies: func() bool { return wouldEnable(ctx, s) },
+		why: func(user string, wildcard bool) (string, error) {
+			stored, err := readStanding(ctx, s, user)
+			return stored.whyShutOut(user, wildcard), err
+		},
+	})
+	if !warned {
 		return nil
 	}
 	terminal.Note(s.CLI, "a client keeps its access if it logs in with a password, or if its user has a role with permissions: "+
@@ -46,9 +56,45 @@ func confirmShutOut(ctx context.Context, s *connect.Session) error {
 	return terminal.ConfirmIfInteractive(s.CLI, "Enable authentication")
 }
 
+// warnOfPlan names the connected clients that have some access before a plan, and none after it.
+func warnOfPlan(s *connect.Session, p *accessfile.Plan) (warned bool) {
+	if !p.After.Enabled() {
+		return false
+	}
+	ctx, cancel := connect.WithTimeout(s.CLI.Context, s.CLI)
+	defer cancel()
+	return warnOfShutOut(ctx, s, shutOutCheck{
+		applies: func() bool {
+			return !p.Before.Enabled() || slices.ContainsFunc(p.Changes, func(c accessfile.Change) bool {
+				return c.Type != "quota" && len(c.Removed) > 0
+			})
+		},
+		why: func(user string, wildcard bool) (string, error) {
+			if p.Before.Enabled() && standingIn(p.Before, user).whyShutOut(user, wildcard) != "" {
+				return "", nil // it is shut out already
+			}
+			if _, stays := p.After.Users[user]; !stays && standingIn(p.Before, user).exists {
+				return fmt.Sprintf("their user %q is deleted", user), nil
+			}
+			return standingIn(p.After, user).whyShutOut(user, wildcard), nil
+		},
+	})
+}
+
+func warnOfShutOut(ctx context.Context, s *connect.Session, check shutOutCheck) (warned bool) {
+	warnings, err := findShutOut(ctx, s, check)
+	if err != nil {
+		warnings = append(warnings, "cannot tell which clients will be shut out: "+cmdline.MemberMessage(err))
+	}
+	for _, warning := range warnings {
+		terminal.Note(s.CLI, "warning: %s", warning)
+	}
+	return len(warnings) > 0
+}
+
 // findShutOut returns a warning for each user that will be shut out, and for each member
 // that does not list its clients.
-func findShutOut(ctx context.Context, s *connect.Session) (warnings []string, _ error) {
+func findShutOut(ctx context.Context, s *connect.Session, check shutOutCheck) (warnings []string, _ error) {
 	report, err := admin.NewActivityClient(s.ActiveConnection()).Report(ctx, &admin.ReportRequest{Counters: true})
 	if cmdline.ErrorCode(err) == codes.Unimplemented {
 		return nil, nil // etcd
@@ -57,7 +103,7 @@ func findShutOut(ctx context.Context, s *connect.Session) (warnings []string, _ 
 	if err == nil && len(hosts) == 0 && len(report.GetMissing()) == 0 {
 		return nil, nil
 	}
-	if !wouldEnable(ctx, s) {
+	if !check.applies() {
 		return nil, nil
 	}
 	if err != nil {
@@ -67,7 +113,7 @@ func findShutOut(ctx context.Context, s *connect.Session) (warnings []string, _ 
 		warnings = append(warnings, missing.String())
 	}
 	for _, user := range slices.Sorted(maps.Keys(hosts)) {
-		why, err := whyShutOut(ctx, s, user, hasWildcard(report, user))
+		why, err := check.why(user, hasWildcard(report, user))
 		if err != nil {
 			return warnings, err
 		}
@@ -90,15 +136,16 @@ func wouldEnable(ctx context.Context, s *connect.Session) bool {
 }
 
 // connectedHosts returns where each user is connected from. It omits those who keep all
-// rights: root, and the callers at a Unix socket.
+// rights: root, which is also the name of the administrators at a Unix socket. A caller there
+// without a name was refused.
 func connectedHosts(report *admin.ReportResponse) map[string][]string {
 	hosts := map[string][]string{}
 	for _, member := range report.GetMembers() {
 		for _, c := range member.GetClients() {
 			client := activity.ClientOf(c.GetClient(), member.GetName())
-			keepsRights := c.GetClient().GetUser() == "root" || client.UsesSocket()
-			if !keepsRights && isConnected(c, member.GetTime().AsTime()) {
-				user := c.GetClient().GetUser()
+			user := c.GetClient().GetUser()
+			isUnaffected := user == "root" || user == "" && client.UsesSocket()
+			if !isUnaffected && isConnected(c, member.GetTime().AsTime()) {
 				hosts[user] = append(hosts[user], client.Location())
 			}
 		}
@@ -121,30 +168,48 @@ func hasWildcard(report *admin.ReportResponse, user string) bool {
 }
 
 // whyShutOut returns "" if a user has any permission, and its clients get all of them.
-func whyShutOut(ctx context.Context, s *connect.Session, name string, wildcard bool) (string, error) {
+func (u standing) whyShutOut(name string, wildcard bool) string {
+	switch {
+	case name == "":
+		return "they have no certificate that names a user"
+	case !u.exists:
+		return fmt.Sprintf("their user %q does not exist", name)
+	case u.isRoot && wildcard:
+		return fmt.Sprintf("their user %q gets its role root only if trusted-ca-users lists it by name", name)
+	case u.isRoot || u.hasPermission:
+		return ""
+	}
+	return fmt.Sprintf("their user %q has no permission", name)
+}
+
+// readStanding uses only etcd's API, which members of older versions have too.
+func readStanding(ctx context.Context, s *connect.Session, name string) (standing, error) {
 	if name == "" {
-		return "they have no certificate that names a user", nil
+		return standing{}, nil
 	}
 	user, err := s.UserGet(ctx, name)
 	if errors.Is(err, rpctypes.ErrUserNotFound) {
-		return fmt.Sprintf("their user %q does not exist", name), nil
+		return standing{}, nil
 	}
 	if err != nil {
-		return "", err
+		return standing{}, err
 	}
 	if slices.Contains(user.Roles, "root") {
-		if wildcard {
-			return fmt.Sprintf("their user %q gets its role root only if trusted-ca-users lists it by name", name), nil
-		}
-		return "", nil
+		return standing{exists: true, isRoot: true}, nil
 	}
 	for _, role := range user.Roles {
 		granted, err := s.RoleGet(ctx, role)
 		if err != nil || len(granted.Perm) > 0 {
-			return "", err
+			return standing{exists: true, hasPermission: true}, err
 		}
 	}
-	return fmt.Sprintf("their user %q has no permission", name), nil
+	return standing{exists: true}, nil
+}
+
+func standingIn(f *accessfile.File, name string) standing {
+	roles, exists := f.Users[name]
+	permits := func(role string) bool { return len(f.Roles[role].Permissions) > 0 }
+	return standing{exists: exists, isRoot: f.IsAdmin(name), hasPermission: slices.ContainsFunc(roles, permits)}
 }
 
 func listHosts(hosts []string) string {

@@ -4,6 +4,7 @@ package access
 
 import (
 	"context"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -63,6 +64,7 @@ func (fakeActivity) Report(context.Context, *admin.ReportRequest) (*admin.Report
 		Members: []*admin.MemberActivity{
 			{Name: "one", Time: timestamppb.New(now), Clients: []*admin.ClientActivity{
 				client("root", "10.0.0.1", 1, 0), client("app", "10.0.0.2", 1, 0), client("", "uid 0", 0, 0),
+				client("app", "uid 33", 1, 0),
 				client("stranger", "10.0.0.3", 1, time.Hour), client("gone", "10.0.0.4", 0, time.Hour),
 			}},
 			{Name: "two", Time: timestamppb.New(now), Clients: []*admin.ClientActivity{
@@ -93,6 +95,54 @@ cleatctl: a client keeps its access if`
 		}
 		if tc.warns && !strings.HasPrefix(stderr, want) || !tc.warns && stderr != "" {
 			t.Errorf("%s: %s", name, stderr)
+		}
+	}
+}
+
+// fakeAccess has the user app with a permission, and the user idle without one.
+type fakeAccess struct {
+	admin.UnimplementedAccessServer
+	enabled bool
+}
+
+func (f fakeAccess) ReadAccess(context.Context, *admin.ReadAccessRequest) (*admin.ReadAccessResponse, error) {
+	user := func(name string) *admin.AccessUser {
+		return &admin.AccessUser{Name: []byte(name), Roles: []*admin.GrantedRole{{Name: []byte(name)}}}
+	}
+	return &admin.ReadAccessResponse{
+		Version: &admin.AccessVersion{Authentication: f.enabled},
+		Users:   []*admin.AccessUser{user("app"), user("idle"), user("root")},
+		Roles: []*admin.AccessRole{
+			{Name: []byte("app"), Permissions: []*admin.AccessPermission{{Key: []byte("k")}}}, {Name: []byte("idle")},
+		},
+	}, nil
+}
+
+func TestAccessApply_NamesTheClientsThatItShutsOut(t *testing.T) {
+	for _, tc := range []struct {
+		enabled    bool
+		flag, file string
+		want       []string
+	}{
+		{false, "--yes", "authentication: true", []string{`"idle" has no permission`, `"stranger" does not exist`}},
+		{false, "--yes", "roles: {app: {}}", nil},
+		{true, "--yes", "roles: {app: {}}", []string{`10.0.0.2, uid 33 on one will be shut out: their user "app" has no`}},
+		{true, "--yes", "roles: {app: {permissions: [{allow: read, key: other}]}}", nil},
+		{true, "--prune", "users: {root: {roles: [root]}}", []string{`their user "app" is deleted`}},
+	} {
+		socket := ctltest.Serve(t, new(ctltest.Admin), func(r grpc.ServiceRegistrar) {
+			admin.RegisterAccessServer(r, fakeAccess{enabled: tc.enabled})
+			admin.RegisterActivityServer(r, fakeActivity{})
+		})
+		path := filepath.Join(t.TempDir(), "access.yaml")
+		ctltest.WriteFile(t, path, tc.file, 0o600)
+		code, _, stderr := ctltest.Run(t, "access", "apply", path, "--dry-run", tc.flag, "--socket", socket)
+		named := code == cmdline.ExitOK && strings.Count(stderr, "will be shut out") == len(tc.want)
+		for _, want := range tc.want {
+			named = named && strings.Contains(stderr, want)
+		}
+		if !named {
+			t.Errorf("%s: exit code %d, %s", tc.file, code, stderr)
 		}
 	}
 }

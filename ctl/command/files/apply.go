@@ -243,7 +243,7 @@ func showPlan(s *connect.Session, p *plan.Plan) (err error) {
 
 // applyReport is the JSON form of what apply and edit do.
 type applyReport struct {
-	changeCounts
+	plan.Counts
 	Changes   []keyDifference `json:"changes"`
 	Kept      [][]byte        `json:"kept,omitempty"`      // keys that a merge left as others changed them
 	From      int64           `json:"from"`                // the revision that was compared
@@ -252,8 +252,7 @@ type applyReport struct {
 
 // writePlan makes the changes, unless --dry-run is set, and prints the result.
 func writePlan(s *connect.Session, from *plan.Content, p *plan.Plan, record *applyRecord) (done plan.WriteResult, err error) {
-	report := applyReport{From: from.Revision}
-	report.add(p.Changes...)
+	report := applyReport{Counts: countChanges(p.Changes), From: from.Revision}
 	writer, writes := plan.Writer{Client: s.Client, Timeout: s.CLI.Duration("command-timeout"), MaxOps: s.CLI.Int("max-txn-ops")}, p.Writes()
 	writer.NoSplit = writer.Atomic(writes)
 	if !writer.NoSplit {

@@ -73,19 +73,19 @@ func runDiff(c *cli.Context) error {
 	if comparesStores(c) {
 		compare = diffStores
 	}
-	var counts changeCounts
+	var counts plan.Counts
 	switch err := compare(c, &counts); {
 	case !c.Bool("exit-code"):
 		return err
 	case err != nil:
 		return cmdline.Comparison{Err: err}
-	case counts.total() > 0:
+	case counts.Total() > 0:
 		return errors.New("the keys differ")
 	}
 	return nil
 }
 
-func diffFile(c *cli.Context, counts *changeCounts) error {
+func diffFile(c *cli.Context, counts *plan.Counts) error {
 	if c.NArg() == 0 && c.IsSet("prefix") {
 		return cmdline.Errorf("diff needs something to compare %q with: add FILE, --at TIME or --with CONTEXT",
 			c.String("prefix"))
@@ -102,12 +102,12 @@ func diffFile(c *cli.Context, counts *changeCounts) error {
 		if err != nil {
 			return err
 		}
-		counts.add(p.Changes...)
+		*counts = countChanges(p.Changes)
 		return printDifferences(s, p.Changes)
 	})
 }
 
-func diffStores(c *cli.Context, counts *changeCounts) error {
+func diffStores(c *cli.Context, counts *plan.Counts) error {
 	prefix, given := prefixArgument(c)
 	if !given {
 		return cmdline.Errorf("diff needs one PREFIX, and no file, with --at or --with")
@@ -129,41 +129,27 @@ func diffStores(c *cli.Context, counts *changeCounts) error {
 		to.Context = c.String("with")
 		to.Progress = func(keys int) { read += keys }
 		err = plan.Diff(c.Context, from, to, func(change plan.Change) error {
-			counts.add(change)
+			counts.Add(change.Kind)
 			return printDifference(s, change)
 		})
 		if err != nil {
 			return err
 		}
-		if read+counts.total() == 0 {
+		if read+counts.Total() == 0 {
 			terminal.Note(c, "no key begins with %q on either side%s", prefix, suggestPrefix(s, prefix))
-		} else if counts.total() == 0 {
+		} else if counts.Total() == 0 {
 			noteEqualSides(s, other, prefix, at.Revision)
 		}
 		return printCounts(s, *counts)
 	})
 }
 
-type changeCounts struct {
-	Added   int `json:"added"`
-	Changed int `json:"changed"`
-	Deleted int `json:"deleted"`
-}
-
-func (n *changeCounts) add(changes ...plan.Change) {
+func countChanges(changes []plan.Change) (n plan.Counts) {
 	for _, change := range changes {
-		switch change.Kind {
-		case plan.Added:
-			n.Added++
-		case plan.Changed:
-			n.Changed++
-		case plan.Deleted:
-			n.Deleted++
-		}
+		n.Add(change.Kind)
 	}
+	return n
 }
-
-func (n *changeCounts) total() int { return n.Added + n.Changed + n.Deleted }
 
 func printDifferences(s *connect.Session, changes []plan.Change) error {
 	for _, change := range changes {
@@ -171,22 +157,17 @@ func printDifferences(s *connect.Session, changes []plan.Change) error {
 			return err
 		}
 	}
-	var counts changeCounts
-	counts.add(changes...)
-	return printCounts(s, counts)
+	return printCounts(s, countChanges(changes))
 }
 
-func printCounts(s *connect.Session, n changeCounts) error {
-	switch {
-	case s.Out.Format == output.JSONFormat:
+func printCounts(s *connect.Session, n plan.Counts) error {
+	if s.Out.Format == output.JSONFormat {
 		return nil
-	case n.total() == 0:
-		return s.Out.Printf("No changes")
 	}
-	if !showsValues(s.CLI) && !s.CLI.IsSet("keys-only") && terminal.StderrIsTerminal(s.CLI) {
+	if n.Total() > 0 && !showsValues(s.CLI) && !s.CLI.IsSet("keys-only") && terminal.StderrIsTerminal(s.CLI) {
 		terminal.Note(s.CLI, "the values are hidden: add --keys-only=false to print them")
 	}
-	return s.Out.Printf("%d added, %d changed, %d deleted", n.Added, n.Changed, n.Deleted)
+	return s.Out.Printf("%s", n)
 }
 
 // keyDifference is the JSON form of a change.

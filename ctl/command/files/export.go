@@ -71,8 +71,8 @@ func runExport(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	if info, err := os.Stat(path); err == nil && !output.IsStdout(path) && info.Mode().IsRegular() && info.Size() > 0 && !c.Bool("force") {
-		return fmt.Errorf("%s exists and may have edits: use another name, or --force to replace it", path)
+	if err := output.CheckExportPath(c, path); err != nil {
+		return err
 	}
 	serializable, err := cmdline.Serializable(c)
 	if err != nil {

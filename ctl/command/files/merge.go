@@ -26,8 +26,7 @@ func merge(s *connect.Session, f *keyfile.File, since int64, now *plan.Content, 
 	refuse := func(format string, args ...any) error {
 		return fmt.Errorf("nothing was written: %s: to write this difference anyway, use --since %d or --force", fmt.Sprintf(format, args...), now.Revision)
 	}
-	var counts changeCounts
-	counts.add(p.Changes...)
+	counts := countChanges(p.Changes)
 	m := plan.Merge{Ours: p.Changes}
 	switch {
 	case len(p.Changes) == 0 || s.CLI.Bool("force"):
