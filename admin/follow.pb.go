@@ -459,6 +459,105 @@ func (x *SourceRevocationsResponse) GetRecords() [][]byte {
 	return nil
 }
 
+type SourceLimitsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// leases are the IDs of those whose owners are wanted.
+	Leases        []int64 `protobuf:"varint,1,rep,packed,name=leases,proto3" json:"leases,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SourceLimitsRequest) Reset() {
+	*x = SourceLimitsRequest{}
+	mi := &file_follow_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SourceLimitsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SourceLimitsRequest) ProtoMessage() {}
+
+func (x *SourceLimitsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_follow_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SourceLimitsRequest.ProtoReflect.Descriptor instead.
+func (*SourceLimitsRequest) Descriptor() ([]byte, []int) {
+	return file_follow_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *SourceLimitsRequest) GetLeases() []int64 {
+	if x != nil {
+		return x.Leases
+	}
+	return nil
+}
+
+type SourceLimitsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// count is the number of rates and quotas. A snapshot has them.
+	Count int64 `protobuf:"varint,1,opt,name=count,proto3" json:"count,omitempty"`
+	// owners has a name for each of the request's leases. It is empty if the lease has no owner, or is gone.
+	Owners        [][]byte `protobuf:"bytes,2,rep,name=owners,proto3" json:"owners,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SourceLimitsResponse) Reset() {
+	*x = SourceLimitsResponse{}
+	mi := &file_follow_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SourceLimitsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SourceLimitsResponse) ProtoMessage() {}
+
+func (x *SourceLimitsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_follow_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SourceLimitsResponse.ProtoReflect.Descriptor instead.
+func (*SourceLimitsResponse) Descriptor() ([]byte, []int) {
+	return file_follow_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *SourceLimitsResponse) GetCount() int64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *SourceLimitsResponse) GetOwners() [][]byte {
+	if x != nil {
+		return x.Owners
+	}
+	return nil
+}
+
 type FollowStateRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// inventory asks for FollowState.inventory, which takes a pass over all users and leases.
@@ -469,7 +568,7 @@ type FollowStateRequest struct {
 
 func (x *FollowStateRequest) Reset() {
 	*x = FollowStateRequest{}
-	mi := &file_follow_proto_msgTypes[7]
+	mi := &file_follow_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -481,7 +580,7 @@ func (x *FollowStateRequest) String() string {
 func (*FollowStateRequest) ProtoMessage() {}
 
 func (x *FollowStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[7]
+	mi := &file_follow_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -494,7 +593,7 @@ func (x *FollowStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowStateRequest.ProtoReflect.Descriptor instead.
 func (*FollowStateRequest) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{7}
+	return file_follow_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *FollowStateRequest) GetInventory() bool {
@@ -534,7 +633,7 @@ type FollowState struct {
 
 func (x *FollowState) Reset() {
 	*x = FollowState{}
-	mi := &file_follow_proto_msgTypes[8]
+	mi := &file_follow_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -546,7 +645,7 @@ func (x *FollowState) String() string {
 func (*FollowState) ProtoMessage() {}
 
 func (x *FollowState) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[8]
+	mi := &file_follow_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -559,7 +658,7 @@ func (x *FollowState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowState.ProtoReflect.Descriptor instead.
 func (*FollowState) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{8}
+	return file_follow_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *FollowState) GetSource() uint64 {
@@ -658,7 +757,7 @@ type FollowInventory struct {
 
 func (x *FollowInventory) Reset() {
 	*x = FollowInventory{}
-	mi := &file_follow_proto_msgTypes[9]
+	mi := &file_follow_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -670,7 +769,7 @@ func (x *FollowInventory) String() string {
 func (*FollowInventory) ProtoMessage() {}
 
 func (x *FollowInventory) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[9]
+	mi := &file_follow_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -683,7 +782,7 @@ func (x *FollowInventory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowInventory.ProtoReflect.Descriptor instead.
 func (*FollowInventory) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{9}
+	return file_follow_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *FollowInventory) GetAuthEnabled() bool {
@@ -755,7 +854,7 @@ type LoadRequest struct {
 
 func (x *LoadRequest) Reset() {
 	*x = LoadRequest{}
-	mi := &file_follow_proto_msgTypes[10]
+	mi := &file_follow_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -767,7 +866,7 @@ func (x *LoadRequest) String() string {
 func (*LoadRequest) ProtoMessage() {}
 
 func (x *LoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[10]
+	mi := &file_follow_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -780,7 +879,7 @@ func (x *LoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequest.ProtoReflect.Descriptor instead.
 func (*LoadRequest) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{10}
+	return file_follow_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *LoadRequest) GetSource() uint64 {
@@ -824,7 +923,7 @@ type ReplayRequest struct {
 
 func (x *ReplayRequest) Reset() {
 	*x = ReplayRequest{}
-	mi := &file_follow_proto_msgTypes[11]
+	mi := &file_follow_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -836,7 +935,7 @@ func (x *ReplayRequest) String() string {
 func (*ReplayRequest) ProtoMessage() {}
 
 func (x *ReplayRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[11]
+	mi := &file_follow_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -849,7 +948,7 @@ func (x *ReplayRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplayRequest.ProtoReflect.Descriptor instead.
 func (*ReplayRequest) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{11}
+	return file_follow_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ReplayRequest) GetAfter() int64 {
@@ -925,7 +1024,7 @@ type ReplayPart struct {
 
 func (x *ReplayPart) Reset() {
 	*x = ReplayPart{}
-	mi := &file_follow_proto_msgTypes[12]
+	mi := &file_follow_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -937,7 +1036,7 @@ func (x *ReplayPart) String() string {
 func (*ReplayPart) ProtoMessage() {}
 
 func (x *ReplayPart) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[12]
+	mi := &file_follow_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -950,7 +1049,7 @@ func (x *ReplayPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplayPart.ProtoReflect.Descriptor instead.
 func (*ReplayPart) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{12}
+	return file_follow_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ReplayPart) GetData() []byte {
@@ -961,17 +1060,19 @@ func (x *ReplayPart) GetData() []byte {
 }
 
 type SourceLease struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            int64                  `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	Ttl           int64                  `protobuf:"varint,2,opt,name=ttl,proto3" json:"ttl,omitempty"`
-	Remaining     int64                  `protobuf:"varint,3,opt,name=remaining,proto3" json:"remaining,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Id        int64                  `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Ttl       int64                  `protobuf:"varint,2,opt,name=ttl,proto3" json:"ttl,omitempty"`
+	Remaining int64                  `protobuf:"varint,3,opt,name=remaining,proto3" json:"remaining,omitempty"`
+	// owner is ignored before data format 13.
+	Owner         []byte `protobuf:"bytes,4,opt,name=owner,proto3" json:"owner,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SourceLease) Reset() {
 	*x = SourceLease{}
-	mi := &file_follow_proto_msgTypes[13]
+	mi := &file_follow_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -983,7 +1084,7 @@ func (x *SourceLease) String() string {
 func (*SourceLease) ProtoMessage() {}
 
 func (x *SourceLease) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[13]
+	mi := &file_follow_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -996,7 +1097,7 @@ func (x *SourceLease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SourceLease.ProtoReflect.Descriptor instead.
 func (*SourceLease) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{13}
+	return file_follow_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SourceLease) GetId() int64 {
@@ -1020,6 +1121,13 @@ func (x *SourceLease) GetRemaining() int64 {
 	return 0
 }
 
+func (x *SourceLease) GetOwner() []byte {
+	if x != nil {
+		return x.Owner
+	}
+	return nil
+}
+
 type TakeOverRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// fenced says that the source accepts no more writes, but may have confirmed renewals that
@@ -1034,7 +1142,7 @@ type TakeOverRequest struct {
 
 func (x *TakeOverRequest) Reset() {
 	*x = TakeOverRequest{}
-	mi := &file_follow_proto_msgTypes[14]
+	mi := &file_follow_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1046,7 +1154,7 @@ func (x *TakeOverRequest) String() string {
 func (*TakeOverRequest) ProtoMessage() {}
 
 func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_follow_proto_msgTypes[14]
+	mi := &file_follow_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1059,7 +1167,7 @@ func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOverRequest.ProtoReflect.Descriptor instead.
 func (*TakeOverRequest) Descriptor() ([]byte, []int) {
-	return file_follow_proto_rawDescGZIP(), []int{14}
+	return file_follow_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *TakeOverRequest) GetFenced() bool {
@@ -1111,7 +1219,12 @@ const file_follow_proto_rawDesc = "" +
 	"\x05known\x18\x01 \x01(\fR\x05known\"M\n" +
 	"\x19SourceRevocationsResponse\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\fR\x06digest\x12\x18\n" +
-	"\arecords\x18\x02 \x03(\fR\arecords\"2\n" +
+	"\arecords\x18\x02 \x03(\fR\arecords\"-\n" +
+	"\x13SourceLimitsRequest\x12\x16\n" +
+	"\x06leases\x18\x01 \x03(\x03R\x06leases\"D\n" +
+	"\x14SourceLimitsResponse\x12\x14\n" +
+	"\x05count\x18\x01 \x01(\x03R\x05count\x12\x16\n" +
+	"\x06owners\x18\x02 \x03(\fR\x06owners\"2\n" +
 	"\x12FollowStateRequest\x12\x1c\n" +
 	"\tinventory\x18\x01 \x01(\bR\tinventory\"\xef\x02\n" +
 	"\vFollowState\x12\x16\n" +
@@ -1151,11 +1264,12 @@ const file_follow_proto_rawDesc = "" +
 	"\tsuccessor\x18\t \x01(\x06R\tsuccessor\" \n" +
 	"\n" +
 	"ReplayPart\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data\"M\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\"c\n" +
 	"\vSourceLease\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12\x10\n" +
 	"\x03ttl\x18\x02 \x01(\x03R\x03ttl\x12\x1c\n" +
-	"\tremaining\x18\x03 \x01(\x03R\tremaining\"E\n" +
+	"\tremaining\x18\x03 \x01(\x03R\tremaining\x12\x14\n" +
+	"\x05owner\x18\x04 \x01(\fR\x05owner\"E\n" +
 	"\x0fTakeOverRequest\x12\x16\n" +
 	"\x06fenced\x18\x01 \x01(\bR\x06fenced\x12\x1a\n" +
 	"\bcomplete\x18\x02 \x01(\bR\bcomplete2\xf0\x02\n" +
@@ -1164,10 +1278,11 @@ const file_follow_proto_rawDesc = "" +
 	"\x04Load\x12\x1b.cleat.admin.v1.LoadRequest\x1a\x1b.cleat.admin.v1.FollowState(\x01\x12D\n" +
 	"\x06Replay\x12\x1d.cleat.admin.v1.ReplayRequest\x1a\x1b.cleat.admin.v1.FollowState\x12H\n" +
 	"\vReplayParts\x12\x1a.cleat.admin.v1.ReplayPart\x1a\x1b.cleat.admin.v1.FollowState(\x01\x12H\n" +
-	"\bTakeOver\x12\x1f.cleat.admin.v1.TakeOverRequest\x1a\x1b.cleat.admin.v1.FollowState2\xfe\x01\n" +
+	"\bTakeOver\x12\x1f.cleat.admin.v1.TakeOverRequest\x1a\x1b.cleat.admin.v1.FollowState2\xd3\x02\n" +
 	"\x06Source\x12b\n" +
 	"\vRevocations\x12(.cleat.admin.v1.SourceRevocationsRequest\x1a).cleat.admin.v1.SourceRevocationsResponse\x12J\n" +
-	"\aLineage\x12\x1e.cleat.admin.v1.LineageRequest\x1a\x1f.cleat.admin.v1.LineageResponse\x12D\n" +
+	"\aLineage\x12\x1e.cleat.admin.v1.LineageRequest\x1a\x1f.cleat.admin.v1.LineageResponse\x12S\n" +
+	"\x06Limits\x12#.cleat.admin.v1.SourceLimitsRequest\x1a$.cleat.admin.v1.SourceLimitsResponse\x12D\n" +
 	"\x05Fence\x12\x1c.cleat.admin.v1.FenceRequest\x1a\x1d.cleat.admin.v1.FenceResponseB\x1fZ\x1dgithub.com/cleatd/cleat/adminb\x06proto3"
 
 var (
@@ -1183,7 +1298,7 @@ func file_follow_proto_rawDescGZIP() []byte {
 }
 
 var file_follow_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_follow_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_follow_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_follow_proto_goTypes = []any{
 	(FenceRequest_Action)(0),          // 0: cleat.admin.v1.FenceRequest.Action
 	(*FenceRequest)(nil),              // 1: cleat.admin.v1.FenceRequest
@@ -1193,43 +1308,47 @@ var file_follow_proto_goTypes = []any{
 	(*KeptHistory)(nil),               // 5: cleat.admin.v1.KeptHistory
 	(*SourceRevocationsRequest)(nil),  // 6: cleat.admin.v1.SourceRevocationsRequest
 	(*SourceRevocationsResponse)(nil), // 7: cleat.admin.v1.SourceRevocationsResponse
-	(*FollowStateRequest)(nil),        // 8: cleat.admin.v1.FollowStateRequest
-	(*FollowState)(nil),               // 9: cleat.admin.v1.FollowState
-	(*FollowInventory)(nil),           // 10: cleat.admin.v1.FollowInventory
-	(*LoadRequest)(nil),               // 11: cleat.admin.v1.LoadRequest
-	(*ReplayRequest)(nil),             // 12: cleat.admin.v1.ReplayRequest
-	(*ReplayPart)(nil),                // 13: cleat.admin.v1.ReplayPart
-	(*SourceLease)(nil),               // 14: cleat.admin.v1.SourceLease
-	(*TakeOverRequest)(nil),           // 15: cleat.admin.v1.TakeOverRequest
-	(*durationpb.Duration)(nil),       // 16: google.protobuf.Duration
+	(*SourceLimitsRequest)(nil),       // 8: cleat.admin.v1.SourceLimitsRequest
+	(*SourceLimitsResponse)(nil),      // 9: cleat.admin.v1.SourceLimitsResponse
+	(*FollowStateRequest)(nil),        // 10: cleat.admin.v1.FollowStateRequest
+	(*FollowState)(nil),               // 11: cleat.admin.v1.FollowState
+	(*FollowInventory)(nil),           // 12: cleat.admin.v1.FollowInventory
+	(*LoadRequest)(nil),               // 13: cleat.admin.v1.LoadRequest
+	(*ReplayRequest)(nil),             // 14: cleat.admin.v1.ReplayRequest
+	(*ReplayPart)(nil),                // 15: cleat.admin.v1.ReplayPart
+	(*SourceLease)(nil),               // 16: cleat.admin.v1.SourceLease
+	(*TakeOverRequest)(nil),           // 17: cleat.admin.v1.TakeOverRequest
+	(*durationpb.Duration)(nil),       // 18: google.protobuf.Duration
 }
 var file_follow_proto_depIdxs = []int32{
 	0,  // 0: cleat.admin.v1.FenceRequest.action:type_name -> cleat.admin.v1.FenceRequest.Action
 	5,  // 1: cleat.admin.v1.LineageResponse.histories:type_name -> cleat.admin.v1.KeptHistory
-	16, // 2: cleat.admin.v1.FollowState.lag:type_name -> google.protobuf.Duration
-	16, // 3: cleat.admin.v1.FollowState.lease_grace:type_name -> google.protobuf.Duration
-	10, // 4: cleat.admin.v1.FollowState.inventory:type_name -> cleat.admin.v1.FollowInventory
-	16, // 5: cleat.admin.v1.FollowInventory.grace_period:type_name -> google.protobuf.Duration
-	14, // 6: cleat.admin.v1.ReplayRequest.leases:type_name -> cleat.admin.v1.SourceLease
-	16, // 7: cleat.admin.v1.ReplayRequest.lag:type_name -> google.protobuf.Duration
-	8,  // 8: cleat.admin.v1.Follow.State:input_type -> cleat.admin.v1.FollowStateRequest
-	11, // 9: cleat.admin.v1.Follow.Load:input_type -> cleat.admin.v1.LoadRequest
-	12, // 10: cleat.admin.v1.Follow.Replay:input_type -> cleat.admin.v1.ReplayRequest
-	13, // 11: cleat.admin.v1.Follow.ReplayParts:input_type -> cleat.admin.v1.ReplayPart
-	15, // 12: cleat.admin.v1.Follow.TakeOver:input_type -> cleat.admin.v1.TakeOverRequest
+	18, // 2: cleat.admin.v1.FollowState.lag:type_name -> google.protobuf.Duration
+	18, // 3: cleat.admin.v1.FollowState.lease_grace:type_name -> google.protobuf.Duration
+	12, // 4: cleat.admin.v1.FollowState.inventory:type_name -> cleat.admin.v1.FollowInventory
+	18, // 5: cleat.admin.v1.FollowInventory.grace_period:type_name -> google.protobuf.Duration
+	16, // 6: cleat.admin.v1.ReplayRequest.leases:type_name -> cleat.admin.v1.SourceLease
+	18, // 7: cleat.admin.v1.ReplayRequest.lag:type_name -> google.protobuf.Duration
+	10, // 8: cleat.admin.v1.Follow.State:input_type -> cleat.admin.v1.FollowStateRequest
+	13, // 9: cleat.admin.v1.Follow.Load:input_type -> cleat.admin.v1.LoadRequest
+	14, // 10: cleat.admin.v1.Follow.Replay:input_type -> cleat.admin.v1.ReplayRequest
+	15, // 11: cleat.admin.v1.Follow.ReplayParts:input_type -> cleat.admin.v1.ReplayPart
+	17, // 12: cleat.admin.v1.Follow.TakeOver:input_type -> cleat.admin.v1.TakeOverRequest
 	6,  // 13: cleat.admin.v1.Source.Revocations:input_type -> cleat.admin.v1.SourceRevocationsRequest
 	3,  // 14: cleat.admin.v1.Source.Lineage:input_type -> cleat.admin.v1.LineageRequest
-	1,  // 15: cleat.admin.v1.Source.Fence:input_type -> cleat.admin.v1.FenceRequest
-	9,  // 16: cleat.admin.v1.Follow.State:output_type -> cleat.admin.v1.FollowState
-	9,  // 17: cleat.admin.v1.Follow.Load:output_type -> cleat.admin.v1.FollowState
-	9,  // 18: cleat.admin.v1.Follow.Replay:output_type -> cleat.admin.v1.FollowState
-	9,  // 19: cleat.admin.v1.Follow.ReplayParts:output_type -> cleat.admin.v1.FollowState
-	9,  // 20: cleat.admin.v1.Follow.TakeOver:output_type -> cleat.admin.v1.FollowState
-	7,  // 21: cleat.admin.v1.Source.Revocations:output_type -> cleat.admin.v1.SourceRevocationsResponse
-	4,  // 22: cleat.admin.v1.Source.Lineage:output_type -> cleat.admin.v1.LineageResponse
-	2,  // 23: cleat.admin.v1.Source.Fence:output_type -> cleat.admin.v1.FenceResponse
-	16, // [16:24] is the sub-list for method output_type
-	8,  // [8:16] is the sub-list for method input_type
+	8,  // 15: cleat.admin.v1.Source.Limits:input_type -> cleat.admin.v1.SourceLimitsRequest
+	1,  // 16: cleat.admin.v1.Source.Fence:input_type -> cleat.admin.v1.FenceRequest
+	11, // 17: cleat.admin.v1.Follow.State:output_type -> cleat.admin.v1.FollowState
+	11, // 18: cleat.admin.v1.Follow.Load:output_type -> cleat.admin.v1.FollowState
+	11, // 19: cleat.admin.v1.Follow.Replay:output_type -> cleat.admin.v1.FollowState
+	11, // 20: cleat.admin.v1.Follow.ReplayParts:output_type -> cleat.admin.v1.FollowState
+	11, // 21: cleat.admin.v1.Follow.TakeOver:output_type -> cleat.admin.v1.FollowState
+	7,  // 22: cleat.admin.v1.Source.Revocations:output_type -> cleat.admin.v1.SourceRevocationsResponse
+	4,  // 23: cleat.admin.v1.Source.Lineage:output_type -> cleat.admin.v1.LineageResponse
+	9,  // 24: cleat.admin.v1.Source.Limits:output_type -> cleat.admin.v1.SourceLimitsResponse
+	2,  // 25: cleat.admin.v1.Source.Fence:output_type -> cleat.admin.v1.FenceResponse
+	17, // [17:26] is the sub-list for method output_type
+	8,  // [8:17] is the sub-list for method input_type
 	8,  // [8:8] is the sub-list for extension type_name
 	8,  // [8:8] is the sub-list for extension extendee
 	0,  // [0:8] is the sub-list for field type_name
@@ -1246,7 +1365,7 @@ func file_follow_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_follow_proto_rawDesc), len(file_follow_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   15,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

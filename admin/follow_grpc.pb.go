@@ -42,7 +42,7 @@ type FollowClient interface {
 	// State returns how far this cluster has got.
 	State(ctx context.Context, in *FollowStateRequest, opts ...grpc.CallOption) (*FollowState, error)
 	// Load takes over what a snapshot of the source has. The first one fills this cluster,
-	// which must be empty. Later ones are for users and roles, and for changes that the
+	// which must be empty. Later ones are for users, roles and limits, and for changes that the
 	// source has compacted. A snapshot with older users and roles than this cluster has is
 	// refused with Aborted.
 	Load(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[LoadRequest, FollowState], error)
@@ -132,7 +132,7 @@ type FollowServer interface {
 	// State returns how far this cluster has got.
 	State(context.Context, *FollowStateRequest) (*FollowState, error)
 	// Load takes over what a snapshot of the source has. The first one fills this cluster,
-	// which must be empty. Later ones are for users and roles, and for changes that the
+	// which must be empty. Later ones are for users, roles and limits, and for changes that the
 	// source has compacted. A snapshot with older users and roles than this cluster has is
 	// refused with Aborted.
 	Load(grpc.ClientStreamingServer[LoadRequest, FollowState]) error
@@ -294,6 +294,7 @@ var Follow_ServiceDesc = grpc.ServiceDesc{
 const (
 	Source_Revocations_FullMethodName = "/cleat.admin.v1.Source/Revocations"
 	Source_Lineage_FullMethodName     = "/cleat.admin.v1.Source/Lineage"
+	Source_Limits_FullMethodName      = "/cleat.admin.v1.Source/Limits"
 	Source_Fence_FullMethodName       = "/cleat.admin.v1.Source/Fence"
 )
 
@@ -309,6 +310,9 @@ type SourceClient interface {
 	Revocations(ctx context.Context, in *SourceRevocationsRequest, opts ...grpc.CallOption) (*SourceRevocationsResponse, error)
 	// Lineage returns the clusters whose history this one continues, to any user.
 	Lineage(ctx context.Context, in *LineageRequest, opts ...grpc.CallOption) (*LineageResponse, error)
+	// Limits returns the number of limits and the owners of leases, to those who may save a snapshot.
+	// The result is Unimplemented before data format 13.
+	Limits(ctx context.Context, in *SourceLimitsRequest, opts ...grpc.CallOption) (*SourceLimitsResponse, error)
 	// Fence reads or changes the fence of a take-over, for administrators. It returns the fence
 	// that the cluster has afterwards, also if the action's condition does not hold. Each action
 	// is idempotent. The result is Unimplemented before data format 11.
@@ -343,6 +347,16 @@ func (c *sourceClient) Lineage(ctx context.Context, in *LineageRequest, opts ...
 	return out, nil
 }
 
+func (c *sourceClient) Limits(ctx context.Context, in *SourceLimitsRequest, opts ...grpc.CallOption) (*SourceLimitsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SourceLimitsResponse)
+	err := c.cc.Invoke(ctx, Source_Limits_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *sourceClient) Fence(ctx context.Context, in *FenceRequest, opts ...grpc.CallOption) (*FenceResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(FenceResponse)
@@ -365,6 +379,9 @@ type SourceServer interface {
 	Revocations(context.Context, *SourceRevocationsRequest) (*SourceRevocationsResponse, error)
 	// Lineage returns the clusters whose history this one continues, to any user.
 	Lineage(context.Context, *LineageRequest) (*LineageResponse, error)
+	// Limits returns the number of limits and the owners of leases, to those who may save a snapshot.
+	// The result is Unimplemented before data format 13.
+	Limits(context.Context, *SourceLimitsRequest) (*SourceLimitsResponse, error)
 	// Fence reads or changes the fence of a take-over, for administrators. It returns the fence
 	// that the cluster has afterwards, also if the action's condition does not hold. Each action
 	// is idempotent. The result is Unimplemented before data format 11.
@@ -384,6 +401,9 @@ func (UnimplementedSourceServer) Revocations(context.Context, *SourceRevocations
 }
 func (UnimplementedSourceServer) Lineage(context.Context, *LineageRequest) (*LineageResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Lineage not implemented")
+}
+func (UnimplementedSourceServer) Limits(context.Context, *SourceLimitsRequest) (*SourceLimitsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Limits not implemented")
 }
 func (UnimplementedSourceServer) Fence(context.Context, *FenceRequest) (*FenceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Fence not implemented")
@@ -445,6 +465,24 @@ func _Source_Lineage_Handler(srv interface{}, ctx context.Context, dec func(inte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Source_Limits_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SourceLimitsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SourceServer).Limits(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Source_Limits_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SourceServer).Limits(ctx, req.(*SourceLimitsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Source_Fence_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(FenceRequest)
 	if err := dec(in); err != nil {
@@ -477,6 +515,10 @@ var Source_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Lineage",
 			Handler:    _Source_Lineage_Handler,
+		},
+		{
+			MethodName: "Limits",
+			Handler:    _Source_Limits_Handler,
 		},
 		{
 			MethodName: "Fence",

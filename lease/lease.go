@@ -52,6 +52,9 @@ type Lease struct {
 	Owner string
 }
 
+// HasOwner reports whether the lease belongs to a user.
+func (l Lease) HasOwner() bool { return l.Owner != "" }
+
 // Ref identifies one grant of an ID, because an ID may be granted again after
 // its revocation.
 //

@@ -27,8 +27,8 @@ var errTakenOver = errors.New("this cluster has taken over")
 var errDiffers = divergence{errors.New("the hash of the keys differs from the source's: if the source has lost changes, this cluster may have the last copy; " +
 	"save a snapshot of it, then follow again with an empty cluster")}
 
-// compare copies what a watch does not report: revocations, users, leases without keys, and
-// compactions.
+// compare copies what a watch does not report: revocations, users, limits, leases without keys,
+// and compactions.
 func (f *Follower) compare(ctx context.Context) (err error) {
 	if err := f.checkNotBehind(ctx); err != nil {
 		return err
@@ -38,6 +38,9 @@ func (f *Follower) compare(ctx context.Context) (err error) {
 		return err
 	}
 	if _, err := f.compareUsers(ctx); err != nil {
+		return err
+	}
+	if err := f.compareLimits(ctx); err != nil {
 		return err
 	}
 	if err := f.compareLeases(ctx, false); err != nil {

@@ -9,6 +9,7 @@
 //	       ── leases, compactions, HashKV ─────────► compared every few seconds
 //	       ── its revision, as often ──────────────► the cluster's lag
 //	       ── users, revoked outside certificates ─► as often, and before the keys (access.go)
+//	       ── limits, owners of leases ────────────► with the users and the leases (limits.go)
 //
 // The cluster stores its position, so a follower can exit at any time, and the next one
 // resumes there. Two followers may run at once, because the cluster refuses a change that
@@ -72,6 +73,7 @@ type Follower struct {
 	longLeases   []int64 // see copyLeases
 	loaded       bool    // a snapshot, since follow last began
 	revocations  []byte  // the digest of those that were copied since follow last began
+	warnOfLimits sync.Once
 
 	sourceID, hereID atomic.Uint64 // the present cluster IDs; zero until connect has them
 }

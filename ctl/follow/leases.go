@@ -162,6 +162,13 @@ func (f *Follower) readLeases(ctx context.Context, ids []int64) (found []*admin.
 	read := make([]*admin.SourceLease, len(ids))
 	requests, ctx := errgroup.WithContext(ctx)
 	requests.SetLimit(maxLeaseRequests)
+	var limits *admin.SourceLimitsResponse
+	if len(ids) > 0 {
+		requests.Go(func() (err error) {
+			limits, err = f.sourceLimits(ctx, ids)
+			return err
+		})
+	}
 	for i, id := range ids {
 		requests.Go(func() error {
 			r, err := f.source.TimeToLive(ctx, clientv3.LeaseID(id))
@@ -180,9 +187,12 @@ func (f *Follower) readLeases(ctx context.Context, ids []int64) (found []*admin.
 	for i, l := range read {
 		if l == nil {
 			gone = append(gone, ids[i])
-		} else {
-			found = append(found, l)
+			continue
 		}
+		if i < len(limits.GetOwners()) {
+			l.Owner = limits.Owners[i]
+		}
+		found = append(found, l)
 	}
 	return found, gone, nil
 }

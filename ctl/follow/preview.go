@@ -58,6 +58,9 @@ func (f *Follower) compareClients(ctx context.Context) error {
 		return err
 	}
 	f.reportInventory(state.Inventory)
+	if _, err := f.lacksLimits(ctx); err != nil { // for its warning
+		return err
+	}
 	return f.compareLogins(ctx, state.Inventory)
 }
 

@@ -212,6 +212,9 @@ func (f *Follower) awaitQuiet(ctx context.Context) error {
 // leases unless withLeases is set.
 func (f *Follower) compareAll(ctx context.Context, withLeases bool) error {
 	changed, err := f.usersChanged(ctx)
+	if !changed && err == nil {
+		changed, err = f.lacksLimits(ctx)
+	}
 	if changed {
 		_, err = f.load(ctx)
 	}

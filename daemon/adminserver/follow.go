@@ -96,7 +96,11 @@ func (f *Follower) Replay(ctx context.Context, r *admin.ReplayRequest) (*admin.F
 	}
 	var leases []lease.Lease
 	for _, l := range r.Leases {
-		leases = append(leases, lease.Lease{ID: l.Id, TTL: l.Ttl, Remaining: l.Remaining})
+		copied := lease.Lease{ID: l.Id, TTL: l.Ttl, Remaining: l.Remaining}
+		if f.Machine.Format() >= state.AccessFormat {
+			copied.Owner = string(l.Owner)
+		}
+		leases = append(leases, copied)
 	}
 	var commands [][]byte
 	if len(leases)+len(r.RemovedLeases) > 0 {
@@ -194,6 +198,9 @@ func (f *Follower) replaySnapshot(ctx context.Context, snapshot *file.Reader) er
 	found, err := backup.Check(snapshot, 0)
 	if err != nil {
 		return status.Error(codes.InvalidArgument, err.Error())
+	}
+	if f.Machine.Format() < state.AccessFormat { // the follower loads another snapshot when the format has risen
+		found.LeaveOutLimits()
 	}
 	if f.Machine.WouldRevertRules(found.Auth) {
 		return status.Error(codes.Aborted, "the snapshot has older users and roles than this cluster: "+

@@ -31,7 +31,7 @@ import (
 var (
 	dataMethods = strings.Fields(`Range RangeStream Put DeleteRange Txn Watch LeaseGrant LeaseRevoke LeaseTimeToLive LeaseLeases LeaseKeepAlive
 		Lock Unlock Campaign Proclaim Leader Observe Resign Changes Locate Lineage Status MemberList AuthStatus Authenticate Check List Usage Search ServerReflectionInfo`)
-	adminQueries = strings.Fields("Hash HashKV UserGet UserList RoleGet RoleList Report Leases Locks Revocations ReadAccess")
+	adminQueries = strings.Fields("Hash HashKV UserGet UserList RoleGet RoleList Report Leases Locks Limits Revocations ReadAccess")
 )
 
 // firstResult returns the error of a call, or of a stream's first response.

@@ -130,6 +130,7 @@ func requests() map[string]proto.Message {
 		Roles:  []*admin.AccessRole{{Name: []byte("a"), Permissions: []*admin.AccessPermission{{Key: []byte("a")}}}},
 		Limits: &admin.AccessLimits{Quotas: []*admin.PrefixQuota{{Prefix: []byte("z"), Bytes: 1 << 30}}},
 	}
+	all[admin.Source_Limits_FullMethodName] = &admin.SourceLimitsRequest{Leases: []int64{1, 0}}
 	all[admin.Source_Lineage_FullMethodName] = &admin.LineageRequest{}
 	all[admin.Browse_List_FullMethodName] = &admin.ListRequest{Prefix: []byte("a"), Start: []byte("ab"), Limit: 3, NamespaceLength: 1}
 	all[admin.Browse_Usage_FullMethodName] = &admin.UsageRequest{Prefix: []byte("a"), Depth: 2, Limit: 3}

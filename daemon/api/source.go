@@ -10,7 +10,11 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/state"
 )
 
 // sourceService gives a second site and other long-running commands what etcd's API lacks. A
@@ -28,6 +32,7 @@ type sourceServer struct {
 func (s *sourceServer) describe(d *description) {
 	unary(d, "Revocations", adminOnly(s.revocations))
 	unary(d, "Lineage", s.lineage)
+	unary(d, "Limits", adminOnly(s.countLimits))
 	unary(d, "Fence", logged(d.log, s.fence))
 }
 
@@ -73,6 +78,25 @@ func (s *sourceServer) revocations(ctx context.Context, c call, r *admin.SourceR
 	response.Digest = digest.Sum(nil)
 	if bytes.Equal(response.Digest, r.Known) {
 		response.Records = nil
+	}
+	return response, nil
+}
+
+func (s *sourceServer) countLimits(ctx context.Context, c call, r *admin.SourceLimitsRequest) (any, error) {
+	if _, err := s.reader(ctx, c, false); err != nil {
+		return nil, err
+	}
+	if err := c.checkAdmin(); err != nil { // again, by the present rules
+		return nil, err
+	}
+	if s.machine.Format() < state.AccessFormat {
+		return nil, status.Errorf(codes.Unimplemented, "cleat: limits need data format %d", state.AccessFormat)
+	}
+	limits := s.machine.Rules().Limits
+	response := &admin.SourceLimitsResponse{Count: int64(len(limits.Rates) + len(limits.Quotas))}
+	for _, id := range r.Leases {
+		l, _ := s.machine.Leases().Lookup(id)
+		response.Owners = append(response.Owners, []byte(l.Owner))
 	}
 	return response, nil
 }

@@ -66,7 +66,7 @@ func (s *Service) nextFormat() uint32 {
 // AwaitFormat registers the only member of a cluster, and waits until RaiseFormat has done
 // what that allows. So a new cluster has the newest format before its first request.
 func (s *Service) AwaitFormat(ctx context.Context) error {
-	if s.Machine.Format() >= s.NewestFormat {
+	if s.Machine.Format() >= s.NewestFormat && len(s.Machine.Members()) > 0 { // a restore may have set the format
 		return nil
 	}
 	if !s.registered() {

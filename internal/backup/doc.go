@@ -4,8 +4,9 @@
 // so that users can move from and to etcd at any time.
 //
 // A [Stream] has what etcd 3.7 would have in its file: all keys with their
-// history since the compaction, leases, users and roles, members, alarms. It
-// reads a view of the state at one moment and does not block writers. The store
+// history since the compaction, leases, users and roles, members, alarms. What only
+// cleat has, such as limits, is in buckets that etcd ignores. A Stream reads a
+// view of the state at one moment and does not block writers. The store
 // is sorted by key and the file by revision, so the records are sorted on the
 // way: unless they are very few, in a temporary file, in which
 // values stay compressed. The pages are built twice, and never stored: first without

@@ -67,6 +67,10 @@ func Check(s *file.Reader, bump int64) (Contents, error) {
 	if err != nil {
 		return f, err
 	}
+	f.Auth.Limits, err = readLimits(s, f.Auth.Roles)
+	if err != nil {
+		return f, err
+	}
 	if err := WalkLedger(s, func(state.LedgerItem) error { return nil }); err != nil {
 		return f, err
 	}
@@ -76,11 +80,15 @@ func Check(s *file.Reader, bump int64) (Contents, error) {
 	if err := f.readMembers(s); err != nil {
 		return f, err
 	}
-	return f, s.Walk(file.Lease, func(key, value []byte) error {
+	err = s.Walk(file.Lease, func(key, value []byte) error {
 		l, err := decodeLease(key, value)
 		f.Leases = append(f.Leases, l)
 		return err
 	})
+	if err != nil {
+		return f, err
+	}
+	return f, readOwners(s, f.Leases)
 }
 
 func checkBuckets(s *file.Reader) error {
@@ -213,6 +221,10 @@ func Restore(s *file.Reader, f Contents, store *kv.Store, m *state.Machine, bump
 	if err := l.Finish(revision, compacted); err != nil {
 		return 0, err
 	}
+	f.Leases = slices.Clone(f.Leases)
+	if m.MaxFormat() < state.AccessFormat {
+		f.LeaveOutLimits()
+	}
 	if err := m.LoadRules(f.Auth); err != nil {
 		return 0, err
 	}
@@ -222,11 +234,10 @@ func Restore(s *file.Reader, f Contents, store *kv.Store, m *state.Machine, bump
 	if err := restoreOrigins(s, m); err != nil {
 		return 0, err
 	}
-	leases := slices.Clone(f.Leases)
 	if bump > 0 { // the holder may have renewed a lease after the snapshot
-		for i := range leases {
-			leases[i].Remaining = leases[i].TTL
+		for i, l := range f.Leases {
+			f.Leases[i].Remaining = l.TTL
 		}
 	}
-	return revision, m.LoadLeases(leases)
+	return revision, m.LoadLeases(f.Leases)
 }

@@ -38,6 +38,8 @@ func (s *Source) writeTables(w *tableWriter) error {
 	s.writeMeta(w, membership)
 	writeMembership(w, membership)
 	writeAuth(w, rules.Content())
+	writeLimits(w, rules.Limits)
+	writeOwners(w, leases)
 	return nil
 }
 

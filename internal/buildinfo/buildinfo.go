@@ -20,7 +20,7 @@ const (
 )
 
 // DataFormat repeats state.Format for cleatctl, which must not link the store.
-const DataFormat = 12
+const DataFormat = 13
 
 // Describe returns what --version prints after the program's name. Scripts take the version from
 // the first word, and expect one line.

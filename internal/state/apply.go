@@ -258,7 +258,7 @@ func (a *applier) dispatch(k kind, body []byte) (Reply, error) {
 	if k.isAuth() {
 		return a.dispatchAuth(k, body)
 	}
-	if k >= kindFollow && k <= kindReplayParts {
+	if k == kindFollow || k.isReplay() {
 		return a.dispatchFollow(k, body)
 	}
 	return Reply{}, outdatedError{fmt.Sprintf("the log has commands of kind %d, which this version does not know", k)}

@@ -103,6 +103,7 @@ const (
 	kindReplayPartial
 	kindStorePart
 	kindReplayParts
+	kindReplayOwned
 )
 
 // kindFence is the command with which another cluster fences this one (see fence.go).

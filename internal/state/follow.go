@@ -161,26 +161,14 @@ func CompactReplayCommand(revision int64) []byte {
 	return binary.AppendVarint(followCommand(kindReplayCompact), revision)
 }
 
-// ReplayLeasesCommand returns the command that sets leases as they are at the source,
-// and removes others. The source deletes their keys; from format 6 on, a lease stays
-// while it has any. Granted is ignored.
-func ReplayLeasesCommand(set []lease.Lease, removed []int64) []byte {
-	b := followCommand(kindReplayLeases)
-	for _, l := range set {
-		b = binary.AppendUvarint(b, uint64(l.ID))
-		b = binary.AppendUvarint(b, uint64(l.TTL))
-		b = binary.AppendUvarint(b, uint64(l.Remaining))
-	}
-	for _, id := range removed {
-		b = append(binary.AppendUvarint(b, uint64(id)), 0, 0)
-	}
-	return b
-}
-
-// ReplayRulesCommand returns the command that replaces all users and roles. From format 9
-// on, the result is ErrConflict if they are older than those of the cluster.
+// ReplayRulesCommand returns the command that replaces all users, roles and limits. From format 9
+// on, the result is ErrConflict if they are older than those of the cluster. With limits, the
+// command requires [AccessFormat].
 func ReplayRulesCommand(c auth.Content) []byte {
 	b := fieldWriter(followCommand(kindReplayRules))
+	if !c.Limits.Empty() {
+		b[0] = AccessFormat
+	}
 	c.Write(&b)
 	return b
 }
@@ -207,8 +195,8 @@ func (a *applier) dispatchFollow(k kind, body []byte) (Reply, error) {
 		return a.replayParts(body)
 	case kindReplayCompact:
 		return a.replayCompact(body)
-	case kindReplayLeases:
-		return a.replayLeases(body)
+	case kindReplayLeases, kindReplayOwned:
+		return a.replayLeases(k, body)
 	case kindReplayRules:
 		return a.replayRules(body)
 	}
@@ -368,42 +356,6 @@ func (a *applier) compactReplayed(revision int64) (Reply, error) {
 	return Reply{Revision: a.revision()}, a.compactOrigins(revision)
 }
 
-func (a *applier) replayLeases(body []byte) (Reply, error) {
-	numbers, err := readUvarints(body, 3)
-	if err != nil {
-		return Reply{}, err
-	}
-	table, w := a.machine.leases, leaseTable{a.batch}
-	for n := range slices.Chunk(numbers, 3) {
-		l := lease.Lease{ID: int64(n[0]), TTL: int64(n[1]), Remaining: int64(n[2]), Granted: a.index}
-		if l.TTL == 0 {
-			if err := a.removeReplayedLease(l.ID); err != nil {
-				return Reply{}, err
-			}
-			continue
-		}
-		if err := table.Replace(w, l); err != nil {
-			return Reply{}, err
-		}
-	}
-	return Reply{Revision: a.revision()}, nil
-}
-
-// removeReplayedLease keeps a lease that has keys: their deletion is yet to be replayed, or
-// the source has granted the ID again.
-func (a *applier) removeReplayedLease(id int64) error {
-	w := leaseTable{a.batch}
-	if a.format >= attachedFormat {
-		if key, err := lease.FirstKey(w, id, nil, nil); err != nil || key != nil {
-			return err
-		}
-	}
-	if _, err := a.machine.leases.Revoke(w, id); !errors.Is(err, lease.ErrNotFound) {
-		return err
-	}
-	return nil
-}
-
 // forbiddenWhileFollowing reports whether a command is a change that only the source
 // may make.
 func (k kind) forbiddenWhileFollowing() bool {
@@ -411,7 +363,7 @@ func (k kind) forbiddenWhileFollowing() bool {
 }
 
 // isReplay reports whether a command is valid only while the cluster follows another.
-func (k kind) isReplay() bool { return k > kindFollow && k <= kindReplayParts }
+func (k kind) isReplay() bool { return k > kindFollow && k <= kindReplayOwned }
 
 // checkSource returns the reason why a command is refused because the cluster follows
 // another one, or does not.

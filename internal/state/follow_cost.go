@@ -2,8 +2,6 @@
 
 package state
 
-import "slices"
-
 // ReplayCost returns the disk space that a command of a follower would take in this member's
 // state: growth is counted like [PutCost] and [LeaseCost], and deletes like [Machine.DeleteCost].
 //
@@ -22,11 +20,10 @@ func (m *Machine) ReplayCost(command []byte) (growth int, deletes int64) {
 				growth += keyOverhead + len(c.Record)
 			}
 		}
-	case kindReplayLeases:
-		numbers, _ := readUvarints(body, 3)
-		for n := range slices.Chunk(numbers, 3) {
-			id, ttl := int64(n[0]), n[1]
-			if _, known := m.leases.Lookup(id); !known && ttl != 0 {
+	case kindReplayLeases, kindReplayOwned:
+		leases, _ := readReplayedLeases(k, body)
+		for _, l := range leases {
+			if _, known := m.leases.Lookup(l.ID); !known && l.TTL != 0 {
 				growth += LeaseCost
 			}
 		}

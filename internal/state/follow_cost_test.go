@@ -24,6 +24,7 @@ func TestReplayCost_CountsOnlyKeysAndNewLeases(t *testing.T) {
 		"a delete":        {ReplayCommand(2, []kv.Change{del}), 0, deleteCost},
 		"both, in a gap":  {PartialReplayCommand(2, []kv.Change{put, del}), putCost, deleteCost},
 		"a new lease":     {ReplayLeasesCommand([]lease.Lease{{ID: 2, TTL: 10}}, nil), LeaseCost, 0},
+		"an owned lease":  {ReplayLeasesCommand([]lease.Lease{{ID: 2, TTL: 10, Owner: "ann"}}, nil), LeaseCost, 0},
 		"other leases":    {ReplayLeasesCommand([]lease.Lease{{ID: 1, TTL: 10}}, []int64{3}), 0, 0},
 		"users and roles": {ReplayRulesCommand(auth.Content{}), 0, 0},
 		"a compaction":    {CompactReplayCommand(2), 0, 0},

@@ -31,7 +31,7 @@ func InParts(command []byte) (commands [][]byte) {
 	sum := sha256.Sum256(command)
 	begin := func(k kind) []byte {
 		b := followCommand(k)
-		b[0] = partsFormat
+		b[0] = max(partsFormat, command[0])
 		return append(b, sum[:]...)
 	}
 	for part := range slices.Chunk(command, partBytes) {
@@ -63,7 +63,7 @@ func (a *applier) replayParts(sum []byte) (Reply, error) {
 		return Reply{}, ErrConflict
 	}
 	k, _, body, err := splitCommand(command)
-	if err != nil || !k.isReplay() || k >= kindStorePart {
+	if err != nil || !k.isReplay() || k == kindStorePart || k == kindReplayParts {
 		return Reply{}, fmt.Errorf("%w: parts of a command of kind %d", ErrCommand, k)
 	}
 	if err := a.deleteAll(tableMeta, metaPart); err != nil {

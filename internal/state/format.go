@@ -68,12 +68,17 @@ func (a *applier) raiseFormat(body []byte) (Reply, error) {
 		return Reply{}, unsupportedFormat(format, a.machine.maxFormat)
 	}
 	a.format, a.entrySpent = format, 0 // before budgetFormat, members spend differently
+	return a.updateCluster(func() { writeFormat(a.batch, format) })
+}
+
+// writeFormat stores the cluster's format, and lets the store use what that allows.
+func writeFormat(b *kv.Batch, format uint32) {
 	for _, storeFormat := range []uint32{kv.FormatCompressed, kv.FormatHeads} {
 		if format >= storeFormat {
-			a.batch.Upgrade(int64(storeFormat))
+			b.Upgrade(int64(storeFormat))
 		}
 	}
-	return a.updateCluster(func() { a.batch.Set(tableMeta, metaFormat, body) })
+	b.Set(tableMeta, metaFormat, binary.BigEndian.AppendUint32(nil, format))
 }
 
 // outdatedError stops a member that is too old for the cluster. It is an

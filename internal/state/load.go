@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/cleatd/cleat/internal/auth"
 	"github.com/cleatd/cleat/kv"
@@ -27,6 +28,11 @@ func (m *Machine) LoadLeases(leases []lease.Lease) error {
 	defer m.mu.Unlock()
 	if err := m.checkUnusedLocked("leases", m.leases.Len()); err != nil {
 		return err
+	}
+	if slices.ContainsFunc(leases, lease.Lease.HasOwner) {
+		if err := m.loadAccessFormatLocked(); err != nil {
+			return err
+		}
 	}
 	err := m.loadLocked(func(b *kv.Batch) error {
 		w := leaseTable{b}
@@ -79,13 +85,18 @@ func (m *Machine) LoadLeases(leases []lease.Lease) error {
 	return m.loadLocked(attach)
 }
 
-// LoadRules adds users and roles to a state that never had any. No command may
+// LoadRules adds users, roles and limits to a state that never had any. No command may
 // have been applied before, and nobody else may use the machine.
 func (m *Machine) LoadRules(c auth.Content) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if err := m.checkUnusedLocked("users and roles", countRules(m.Rules())); err != nil {
 		return err
+	}
+	if !c.Limits.Empty() {
+		if err := m.loadAccessFormatLocked(); err != nil {
+			return err
+		}
 	}
 	err := m.loadLocked(func(b *kv.Batch) error {
 		c.Write(authTable{b})
@@ -95,6 +106,19 @@ func (m *Machine) LoadRules(c auth.Content) error {
 		return err
 	}
 	return m.reloadRules()
+}
+
+// loadAccessFormatLocked gives the state the format that limits and owners require. Its first member
+// raises the format when it starts, but an older version must refuse the state before then too.
+func (m *Machine) loadAccessFormatLocked() error {
+	err := m.loadLocked(func(b *kv.Batch) error {
+		writeFormat(b, AccessFormat)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return m.reloadCluster()
 }
 
 // checkUnusedLocked fails if a command was applied, or if there are items of the kind that

@@ -32,9 +32,9 @@ func followCommand() *cli.Command {
 		Usage:     "Follow an etcd or cleat cluster, and take over from it",
 		ArgsUsage: " ",
 		Description: `Fills this machine's cluster, which must be empty, with everything that the other
-cluster has, and repeats each change with the same revision: keys, leases, users and
-roles. It also copies the revocations of outside certificates. From the end of its first
-load until it takes over, this cluster serves reads and watches, and refuses writes.
+cluster has, and repeats each change with the same revision: keys, leases, users, roles
+and limits. It also copies the revocations of outside certificates. From the end of its
+first load until it takes over, this cluster serves reads and watches, and refuses writes.
 
 The command runs until it is stopped, and the next one goes on where it stopped. Once a
 minute it compares the hashes of both clusters. --cacert, --cert, --key and --user are

@@ -26,7 +26,12 @@ const (
 	Ledger  = "cleat_ledger"
 	Lineage = "cleat_lineage" // ID of this or a former cluster -> its last revision here, 8 bytes each
 	Origins = "cleat_origins" // times and users of the revisions
+	Limits  = "cleat_limits"  // LimitsRecord -> the rates of roles and the quotas of prefixes
+	Owners  = "cleat_owners"  // lease ID -> the name of its owner
 )
+
+// LimitsRecord is the only key in the bucket Limits.
+const LimitsRecord = "limits"
 
 // Keys in the bucket Meta.
 const (
