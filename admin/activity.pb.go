@@ -1022,14 +1022,16 @@ func (x *LeasesResponse) GetIndex() uint64 {
 }
 
 type LeaseDetail struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            int64                  `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	Ttl           int64                  `protobuf:"varint,2,opt,name=ttl,proto3" json:"ttl,omitempty"`                           // as granted, in seconds
-	Remaining     *durationpb.Duration   `protobuf:"bytes,3,opt,name=remaining,proto3" json:"remaining,omitempty"`                // absent if the leader is missing
-	Owner         *Requester             `protobuf:"bytes,4,opt,name=owner,proto3" json:"owner,omitempty"`                        // absent if no member remembers its grant or a renewal
-	KeyCount      int64                  `protobuf:"varint,5,opt,name=key_count,json=keyCount,proto3" json:"key_count,omitempty"` // not in a Contender
-	Keys          [][]byte               `protobuf:"bytes,6,rep,name=keys,proto3" json:"keys,omitempty"`                          // the first three; not in a Contender
-	Member        string                 `protobuf:"bytes,7,opt,name=member,proto3" json:"member,omitempty"`                      // the name of the member that served the owner
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Id        int64                  `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Ttl       int64                  `protobuf:"varint,2,opt,name=ttl,proto3" json:"ttl,omitempty"`            // as granted, in seconds
+	Remaining *durationpb.Duration   `protobuf:"bytes,3,opt,name=remaining,proto3" json:"remaining,omitempty"` // absent if the leader is missing
+	// Who has last granted or renewed it. If no member remembers that, it has only the user
+	// who was granted the lease, or is absent if that is not stored.
+	Owner         *Requester `protobuf:"bytes,4,opt,name=owner,proto3" json:"owner,omitempty"`
+	KeyCount      int64      `protobuf:"varint,5,opt,name=key_count,json=keyCount,proto3" json:"key_count,omitempty"` // not in a Contender
+	Keys          [][]byte   `protobuf:"bytes,6,rep,name=keys,proto3" json:"keys,omitempty"`                          // the first three; not in a Contender
+	Member        string     `protobuf:"bytes,7,opt,name=member,proto3" json:"member,omitempty"`                      // the name of the member that served the owner
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1113,6 +1115,110 @@ func (x *LeaseDetail) GetMember() string {
 	return ""
 }
 
+type RevokeLeasesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Owner         string                 `protobuf:"bytes,1,opt,name=owner,proto3" json:"owner,omitempty"`                  // the user who was granted the leases; not empty
+	DryRun        bool                   `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"` // only count
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RevokeLeasesRequest) Reset() {
+	*x = RevokeLeasesRequest{}
+	mi := &file_activity_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RevokeLeasesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RevokeLeasesRequest) ProtoMessage() {}
+
+func (x *RevokeLeasesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_activity_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RevokeLeasesRequest.ProtoReflect.Descriptor instead.
+func (*RevokeLeasesRequest) Descriptor() ([]byte, []int) {
+	return file_activity_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *RevokeLeasesRequest) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
+func (x *RevokeLeasesRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+type RevokeLeasesResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Leases        int64                  `protobuf:"varint,1,opt,name=leases,proto3" json:"leases,omitempty"`
+	Keys          int64                  `protobuf:"varint,2,opt,name=keys,proto3" json:"keys,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RevokeLeasesResponse) Reset() {
+	*x = RevokeLeasesResponse{}
+	mi := &file_activity_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RevokeLeasesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RevokeLeasesResponse) ProtoMessage() {}
+
+func (x *RevokeLeasesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_activity_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RevokeLeasesResponse.ProtoReflect.Descriptor instead.
+func (*RevokeLeasesResponse) Descriptor() ([]byte, []int) {
+	return file_activity_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *RevokeLeasesResponse) GetLeases() int64 {
+	if x != nil {
+		return x.Leases
+	}
+	return 0
+}
+
+func (x *RevokeLeasesResponse) GetKeys() int64 {
+	if x != nil {
+		return x.Keys
+	}
+	return 0
+}
+
 type LocksRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Limit         int64                  `protobuf:"varint,1,opt,name=limit,proto3" json:"limit,omitempty"`
@@ -1123,7 +1229,7 @@ type LocksRequest struct {
 
 func (x *LocksRequest) Reset() {
 	*x = LocksRequest{}
-	mi := &file_activity_proto_msgTypes[15]
+	mi := &file_activity_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1135,7 +1241,7 @@ func (x *LocksRequest) String() string {
 func (*LocksRequest) ProtoMessage() {}
 
 func (x *LocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_activity_proto_msgTypes[15]
+	mi := &file_activity_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1148,7 +1254,7 @@ func (x *LocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocksRequest.ProtoReflect.Descriptor instead.
 func (*LocksRequest) Descriptor() ([]byte, []int) {
-	return file_activity_proto_rawDescGZIP(), []int{15}
+	return file_activity_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *LocksRequest) GetLimit() int64 {
@@ -1176,7 +1282,7 @@ type LocksResponse struct {
 
 func (x *LocksResponse) Reset() {
 	*x = LocksResponse{}
-	mi := &file_activity_proto_msgTypes[16]
+	mi := &file_activity_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1188,7 +1294,7 @@ func (x *LocksResponse) String() string {
 func (*LocksResponse) ProtoMessage() {}
 
 func (x *LocksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_activity_proto_msgTypes[16]
+	mi := &file_activity_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1201,7 +1307,7 @@ func (x *LocksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocksResponse.ProtoReflect.Descriptor instead.
 func (*LocksResponse) Descriptor() ([]byte, []int) {
-	return file_activity_proto_rawDescGZIP(), []int{16}
+	return file_activity_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *LocksResponse) GetLocks() []*LockQueue {
@@ -1241,7 +1347,7 @@ type LockQueue struct {
 
 func (x *LockQueue) Reset() {
 	*x = LockQueue{}
-	mi := &file_activity_proto_msgTypes[17]
+	mi := &file_activity_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1253,7 +1359,7 @@ func (x *LockQueue) String() string {
 func (*LockQueue) ProtoMessage() {}
 
 func (x *LockQueue) ProtoReflect() protoreflect.Message {
-	mi := &file_activity_proto_msgTypes[17]
+	mi := &file_activity_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1266,7 +1372,7 @@ func (x *LockQueue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockQueue.ProtoReflect.Descriptor instead.
 func (*LockQueue) Descriptor() ([]byte, []int) {
-	return file_activity_proto_rawDescGZIP(), []int{17}
+	return file_activity_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *LockQueue) GetName() []byte {
@@ -1310,7 +1416,7 @@ type Contender struct {
 
 func (x *Contender) Reset() {
 	*x = Contender{}
-	mi := &file_activity_proto_msgTypes[18]
+	mi := &file_activity_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1322,7 +1428,7 @@ func (x *Contender) String() string {
 func (*Contender) ProtoMessage() {}
 
 func (x *Contender) ProtoReflect() protoreflect.Message {
-	mi := &file_activity_proto_msgTypes[18]
+	mi := &file_activity_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1335,7 +1441,7 @@ func (x *Contender) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Contender.ProtoReflect.Descriptor instead.
 func (*Contender) Descriptor() ([]byte, []int) {
-	return file_activity_proto_rawDescGZIP(), []int{18}
+	return file_activity_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Contender) GetLease() *LeaseDetail {
@@ -1463,7 +1569,13 @@ const file_activity_proto_rawDesc = "" +
 	"\x05owner\x18\x04 \x01(\v2\x19.cleat.admin.v1.RequesterR\x05owner\x12\x1b\n" +
 	"\tkey_count\x18\x05 \x01(\x03R\bkeyCount\x12\x12\n" +
 	"\x04keys\x18\x06 \x03(\fR\x04keys\x12\x16\n" +
-	"\x06member\x18\a \x01(\tR\x06member\"<\n" +
+	"\x06member\x18\a \x01(\tR\x06member\"D\n" +
+	"\x13RevokeLeasesRequest\x12\x14\n" +
+	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x17\n" +
+	"\adry_run\x18\x02 \x01(\bR\x06dryRun\"B\n" +
+	"\x14RevokeLeasesResponse\x12\x16\n" +
+	"\x06leases\x18\x01 \x01(\x03R\x06leases\x12\x12\n" +
+	"\x04keys\x18\x02 \x01(\x03R\x04keys\"<\n" +
 	"\fLocksRequest\x12\x14\n" +
 	"\x05limit\x18\x01 \x01(\x03R\x05limit\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\fR\x06prefix\"\x8f\x01\n" +
@@ -1483,11 +1595,12 @@ const file_activity_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12'\n" +
 	"\x0fcreate_revision\x18\x03 \x01(\x03R\x0ecreateRevision\x12+\n" +
 	"\x03age\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03age\x12\x14\n" +
-	"\x05older\x18\x05 \x01(\bR\x05older2\xe2\x01\n" +
+	"\x05older\x18\x05 \x01(\bR\x05older2\xbd\x02\n" +
 	"\bActivity\x12G\n" +
 	"\x06Report\x12\x1d.cleat.admin.v1.ReportRequest\x1a\x1e.cleat.admin.v1.ReportResponse\x12G\n" +
 	"\x06Leases\x12\x1d.cleat.admin.v1.LeasesRequest\x1a\x1e.cleat.admin.v1.LeasesResponse\x12D\n" +
-	"\x05Locks\x12\x1c.cleat.admin.v1.LocksRequest\x1a\x1d.cleat.admin.v1.LocksResponse2]\n" +
+	"\x05Locks\x12\x1c.cleat.admin.v1.LocksRequest\x1a\x1d.cleat.admin.v1.LocksResponse\x12Y\n" +
+	"\fRevokeLeases\x12#.cleat.admin.v1.RevokeLeasesRequest\x1a$.cleat.admin.v1.RevokeLeasesResponse2]\n" +
 	"\fPeerActivity\x12M\n" +
 	"\tOwnReport\x12 .cleat.admin.v1.OwnReportRequest\x1a\x1e.cleat.admin.v1.MemberActivityB\x1fZ\x1dgithub.com/cleatd/cleat/adminb\x06proto3"
 
@@ -1503,7 +1616,7 @@ func file_activity_proto_rawDescGZIP() []byte {
 	return file_activity_proto_rawDescData
 }
 
-var file_activity_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_activity_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_activity_proto_goTypes = []any{
 	(*ReportRequest)(nil),         // 0: cleat.admin.v1.ReportRequest
 	(*ReportResponse)(nil),        // 1: cleat.admin.v1.ReportResponse
@@ -1520,55 +1633,59 @@ var file_activity_proto_goTypes = []any{
 	(*LeasesRequest)(nil),         // 12: cleat.admin.v1.LeasesRequest
 	(*LeasesResponse)(nil),        // 13: cleat.admin.v1.LeasesResponse
 	(*LeaseDetail)(nil),           // 14: cleat.admin.v1.LeaseDetail
-	(*LocksRequest)(nil),          // 15: cleat.admin.v1.LocksRequest
-	(*LocksResponse)(nil),         // 16: cleat.admin.v1.LocksResponse
-	(*LockQueue)(nil),             // 17: cleat.admin.v1.LockQueue
-	(*Contender)(nil),             // 18: cleat.admin.v1.Contender
-	(*timestamppb.Timestamp)(nil), // 19: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 20: google.protobuf.Duration
+	(*RevokeLeasesRequest)(nil),   // 15: cleat.admin.v1.RevokeLeasesRequest
+	(*RevokeLeasesResponse)(nil),  // 16: cleat.admin.v1.RevokeLeasesResponse
+	(*LocksRequest)(nil),          // 17: cleat.admin.v1.LocksRequest
+	(*LocksResponse)(nil),         // 18: cleat.admin.v1.LocksResponse
+	(*LockQueue)(nil),             // 19: cleat.admin.v1.LockQueue
+	(*Contender)(nil),             // 20: cleat.admin.v1.Contender
+	(*timestamppb.Timestamp)(nil), // 21: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 22: google.protobuf.Duration
 }
 var file_activity_proto_depIdxs = []int32{
 	4,  // 0: cleat.admin.v1.ReportResponse.members:type_name -> cleat.admin.v1.MemberActivity
 	3,  // 1: cleat.admin.v1.ReportResponse.missing:type_name -> cleat.admin.v1.MissingMember
 	0,  // 2: cleat.admin.v1.OwnReportRequest.report:type_name -> cleat.admin.v1.ReportRequest
-	19, // 3: cleat.admin.v1.MemberActivity.time:type_name -> google.protobuf.Timestamp
+	21, // 3: cleat.admin.v1.MemberActivity.time:type_name -> google.protobuf.Timestamp
 	7,  // 4: cleat.admin.v1.MemberActivity.clients:type_name -> cleat.admin.v1.ClientActivity
 	8,  // 5: cleat.admin.v1.MemberActivity.writes:type_name -> cleat.admin.v1.PrefixActivity
 	8,  // 6: cleat.admin.v1.MemberActivity.reads:type_name -> cleat.admin.v1.PrefixActivity
 	9,  // 7: cleat.admin.v1.MemberActivity.slow:type_name -> cleat.admin.v1.SlowRequest
 	10, // 8: cleat.admin.v1.MemberActivity.watchers:type_name -> cleat.admin.v1.Watcher
 	11, // 9: cleat.admin.v1.MemberActivity.leases:type_name -> cleat.admin.v1.LeaseActivity
-	19, // 10: cleat.admin.v1.Traffic.since:type_name -> google.protobuf.Timestamp
-	19, // 11: cleat.admin.v1.Traffic.last:type_name -> google.protobuf.Timestamp
+	21, // 10: cleat.admin.v1.Traffic.since:type_name -> google.protobuf.Timestamp
+	21, // 11: cleat.admin.v1.Traffic.last:type_name -> google.protobuf.Timestamp
 	5,  // 12: cleat.admin.v1.ClientActivity.client:type_name -> cleat.admin.v1.Requester
 	6,  // 13: cleat.admin.v1.ClientActivity.traffic:type_name -> cleat.admin.v1.Traffic
 	6,  // 14: cleat.admin.v1.PrefixActivity.traffic:type_name -> cleat.admin.v1.Traffic
-	19, // 15: cleat.admin.v1.SlowRequest.time:type_name -> google.protobuf.Timestamp
-	20, // 16: cleat.admin.v1.SlowRequest.duration:type_name -> google.protobuf.Duration
+	21, // 15: cleat.admin.v1.SlowRequest.time:type_name -> google.protobuf.Timestamp
+	22, // 16: cleat.admin.v1.SlowRequest.duration:type_name -> google.protobuf.Duration
 	5,  // 17: cleat.admin.v1.SlowRequest.client:type_name -> cleat.admin.v1.Requester
 	5,  // 18: cleat.admin.v1.Watcher.client:type_name -> cleat.admin.v1.Requester
 	5,  // 19: cleat.admin.v1.LeaseActivity.owner:type_name -> cleat.admin.v1.Requester
-	20, // 20: cleat.admin.v1.LeaseActivity.idle:type_name -> google.protobuf.Duration
-	20, // 21: cleat.admin.v1.LeaseActivity.remaining:type_name -> google.protobuf.Duration
+	22, // 20: cleat.admin.v1.LeaseActivity.idle:type_name -> google.protobuf.Duration
+	22, // 21: cleat.admin.v1.LeaseActivity.remaining:type_name -> google.protobuf.Duration
 	14, // 22: cleat.admin.v1.LeasesResponse.leases:type_name -> cleat.admin.v1.LeaseDetail
 	3,  // 23: cleat.admin.v1.LeasesResponse.missing:type_name -> cleat.admin.v1.MissingMember
-	20, // 24: cleat.admin.v1.LeaseDetail.remaining:type_name -> google.protobuf.Duration
+	22, // 24: cleat.admin.v1.LeaseDetail.remaining:type_name -> google.protobuf.Duration
 	5,  // 25: cleat.admin.v1.LeaseDetail.owner:type_name -> cleat.admin.v1.Requester
-	17, // 26: cleat.admin.v1.LocksResponse.locks:type_name -> cleat.admin.v1.LockQueue
+	19, // 26: cleat.admin.v1.LocksResponse.locks:type_name -> cleat.admin.v1.LockQueue
 	3,  // 27: cleat.admin.v1.LocksResponse.missing:type_name -> cleat.admin.v1.MissingMember
-	18, // 28: cleat.admin.v1.LockQueue.contenders:type_name -> cleat.admin.v1.Contender
+	20, // 28: cleat.admin.v1.LockQueue.contenders:type_name -> cleat.admin.v1.Contender
 	14, // 29: cleat.admin.v1.Contender.lease:type_name -> cleat.admin.v1.LeaseDetail
-	20, // 30: cleat.admin.v1.Contender.age:type_name -> google.protobuf.Duration
+	22, // 30: cleat.admin.v1.Contender.age:type_name -> google.protobuf.Duration
 	0,  // 31: cleat.admin.v1.Activity.Report:input_type -> cleat.admin.v1.ReportRequest
 	12, // 32: cleat.admin.v1.Activity.Leases:input_type -> cleat.admin.v1.LeasesRequest
-	15, // 33: cleat.admin.v1.Activity.Locks:input_type -> cleat.admin.v1.LocksRequest
-	2,  // 34: cleat.admin.v1.PeerActivity.OwnReport:input_type -> cleat.admin.v1.OwnReportRequest
-	1,  // 35: cleat.admin.v1.Activity.Report:output_type -> cleat.admin.v1.ReportResponse
-	13, // 36: cleat.admin.v1.Activity.Leases:output_type -> cleat.admin.v1.LeasesResponse
-	16, // 37: cleat.admin.v1.Activity.Locks:output_type -> cleat.admin.v1.LocksResponse
-	4,  // 38: cleat.admin.v1.PeerActivity.OwnReport:output_type -> cleat.admin.v1.MemberActivity
-	35, // [35:39] is the sub-list for method output_type
-	31, // [31:35] is the sub-list for method input_type
+	17, // 33: cleat.admin.v1.Activity.Locks:input_type -> cleat.admin.v1.LocksRequest
+	15, // 34: cleat.admin.v1.Activity.RevokeLeases:input_type -> cleat.admin.v1.RevokeLeasesRequest
+	2,  // 35: cleat.admin.v1.PeerActivity.OwnReport:input_type -> cleat.admin.v1.OwnReportRequest
+	1,  // 36: cleat.admin.v1.Activity.Report:output_type -> cleat.admin.v1.ReportResponse
+	13, // 37: cleat.admin.v1.Activity.Leases:output_type -> cleat.admin.v1.LeasesResponse
+	18, // 38: cleat.admin.v1.Activity.Locks:output_type -> cleat.admin.v1.LocksResponse
+	16, // 39: cleat.admin.v1.Activity.RevokeLeases:output_type -> cleat.admin.v1.RevokeLeasesResponse
+	4,  // 40: cleat.admin.v1.PeerActivity.OwnReport:output_type -> cleat.admin.v1.MemberActivity
+	36, // [36:41] is the sub-list for method output_type
+	31, // [31:36] is the sub-list for method input_type
 	31, // [31:31] is the sub-list for extension type_name
 	31, // [31:31] is the sub-list for extension extendee
 	0,  // [0:31] is the sub-list for field type_name
@@ -1585,7 +1702,7 @@ func file_activity_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_activity_proto_rawDesc), len(file_activity_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   19,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -21,9 +21,10 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Activity_Report_FullMethodName = "/cleat.admin.v1.Activity/Report"
-	Activity_Leases_FullMethodName = "/cleat.admin.v1.Activity/Leases"
-	Activity_Locks_FullMethodName  = "/cleat.admin.v1.Activity/Locks"
+	Activity_Report_FullMethodName       = "/cleat.admin.v1.Activity/Report"
+	Activity_Leases_FullMethodName       = "/cleat.admin.v1.Activity/Leases"
+	Activity_Locks_FullMethodName        = "/cleat.admin.v1.Activity/Locks"
+	Activity_RevokeLeases_FullMethodName = "/cleat.admin.v1.Activity/RevokeLeases"
 )
 
 // ActivityClient is the client API for Activity service.
@@ -40,6 +41,9 @@ type ActivityClient interface {
 	Leases(ctx context.Context, in *LeasesRequest, opts ...grpc.CallOption) (*LeasesResponse, error)
 	// Locks lists locks and elections by name.
 	Locks(ctx context.Context, in *LocksRequest, opts ...grpc.CallOption) (*LocksResponse, error)
+	// RevokeLeases revokes the leases that a user has when the call begins, and deletes their keys.
+	// It works in batches, so a call that fails may have revoked some. Repeat it then.
+	RevokeLeases(ctx context.Context, in *RevokeLeasesRequest, opts ...grpc.CallOption) (*RevokeLeasesResponse, error)
 }
 
 type activityClient struct {
@@ -80,6 +84,16 @@ func (c *activityClient) Locks(ctx context.Context, in *LocksRequest, opts ...gr
 	return out, nil
 }
 
+func (c *activityClient) RevokeLeases(ctx context.Context, in *RevokeLeasesRequest, opts ...grpc.CallOption) (*RevokeLeasesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RevokeLeasesResponse)
+	err := c.cc.Invoke(ctx, Activity_RevokeLeases_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // ActivityServer is the server API for Activity service.
 // All implementations must embed UnimplementedActivityServer
 // for forward compatibility.
@@ -94,6 +108,9 @@ type ActivityServer interface {
 	Leases(context.Context, *LeasesRequest) (*LeasesResponse, error)
 	// Locks lists locks and elections by name.
 	Locks(context.Context, *LocksRequest) (*LocksResponse, error)
+	// RevokeLeases revokes the leases that a user has when the call begins, and deletes their keys.
+	// It works in batches, so a call that fails may have revoked some. Repeat it then.
+	RevokeLeases(context.Context, *RevokeLeasesRequest) (*RevokeLeasesResponse, error)
 	mustEmbedUnimplementedActivityServer()
 }
 
@@ -112,6 +129,9 @@ func (UnimplementedActivityServer) Leases(context.Context, *LeasesRequest) (*Lea
 }
 func (UnimplementedActivityServer) Locks(context.Context, *LocksRequest) (*LocksResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Locks not implemented")
+}
+func (UnimplementedActivityServer) RevokeLeases(context.Context, *RevokeLeasesRequest) (*RevokeLeasesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RevokeLeases not implemented")
 }
 func (UnimplementedActivityServer) mustEmbedUnimplementedActivityServer() {}
 func (UnimplementedActivityServer) testEmbeddedByValue()                  {}
@@ -188,6 +208,24 @@ func _Activity_Locks_Handler(srv interface{}, ctx context.Context, dec func(inte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Activity_RevokeLeases_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RevokeLeasesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ActivityServer).RevokeLeases(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Activity_RevokeLeases_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ActivityServer).RevokeLeases(ctx, req.(*RevokeLeasesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Activity_ServiceDesc is the grpc.ServiceDesc for Activity service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -206,6 +244,10 @@ var Activity_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Locks",
 			Handler:    _Activity_Locks_Handler,
+		},
+		{
+			MethodName: "RevokeLeases",
+			Handler:    _Activity_RevokeLeases_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

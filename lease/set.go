@@ -66,6 +66,21 @@ func (s set) all() []Lease {
 	return all
 }
 
+// owned returns the IDs of an owner's leases in no particular order.
+func (s set) owned(name string) []int64 {
+	o := s.owners[name]
+	if o == nil {
+		return nil
+	}
+	ids := make([]int64, 0, o.leases)
+	for id, r := range s.byID {
+		if r.owner == o {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
 func (r record) lease(id int64) Lease {
 	return Lease{ID: id, TTL: r.ttl, Remaining: r.remaining, Granted: r.granted, Owner: r.owner.name}
 }

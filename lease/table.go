@@ -217,6 +217,15 @@ func (t *Table) All() []Lease {
 	return all
 }
 
+// Owned returns the IDs of an owner's leases, in order.
+func (t *Table) Owned(owner string) []int64 {
+	t.mu.RLock()
+	ids := t.leases.owned(owner)
+	t.mu.RUnlock()
+	slices.Sort(ids)
+	return ids
+}
+
 // Len returns the number of leases.
 func (t *Table) Len() int {
 	t.mu.RLock()

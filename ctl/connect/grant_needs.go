@@ -117,7 +117,7 @@ func needsRoot(request any) bool {
 		*pb.AuthRoleAddRequest, *pb.AuthRoleGetRequest, *pb.AuthRoleListRequest, *pb.AuthRoleDeleteRequest,
 		*pb.AuthRoleGrantPermissionRequest, *pb.AuthRoleRevokePermissionRequest,
 		*admin.ReadAccessRequest, *admin.ApplyAccessRequest,
-		*admin.ReportRequest, *admin.LeasesRequest, *admin.LocksRequest:
+		*admin.ReportRequest, *admin.LeasesRequest, *admin.LocksRequest, *admin.RevokeLeasesRequest:
 		return true
 	}
 	return false

@@ -34,6 +34,7 @@ const (
 type activityServer struct {
 	*replica
 	tracker *activity.Tracker
+	revoker *leaseServer
 	watches *watchServer
 	slots   chan struct{}             // has a token for each running request
 	peers   iter.Seq[*admission.Peer] // the peers of the open TLS connections
@@ -49,6 +50,7 @@ func (s *activityServer) describe(d *description) {
 	unary(d, "Report", adminOnly(inSlot(s.slots, s.report)))
 	unary(d, "Leases", adminOnly(inSlot(s.slots, s.leases)))
 	unary(d, "Locks", adminOnly(inSlot(s.slots, s.locks)))
+	unary(d, "RevokeLeases", logged(s.log, adminOnly(inSlot(s.slots, s.revoker.revokeOwned))))
 }
 
 // inSlot wraps a handler of which only cap(slots) may run at once.

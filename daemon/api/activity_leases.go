@@ -114,7 +114,7 @@ func (s *activityServer) leasePage(r *admin.LeasesRequest, reserve func(int) err
 		if response.More {
 			break
 		}
-		detail := &admin.LeaseDetail{Id: l.ID, Ttl: l.TTL}
+		detail := leaseDetail(id, l)
 		err := lease.ScanKeys(state.LeaseReader(s.machine.Store()), l.ID, func(_ int64, key []byte) error {
 			detail.KeyCount++
 			if detail.KeyCount > listedLeaseKeys {
@@ -130,6 +130,15 @@ func (s *activityServer) leasePage(r *admin.LeasesRequest, reserve func(int) err
 		response.Leases = append(response.Leases, detail)
 	}
 	return response, nil
+}
+
+// leaseDetail returns what the state has of a lease. l is zero if the lease does not exist.
+func leaseDetail(id int64, l lease.Lease) *admin.LeaseDetail {
+	detail := &admin.LeaseDetail{Id: id, Ttl: l.TTL}
+	if l.Owner != "" {
+		detail.Owner = activity.Client{User: l.Owner}.Proto()
+	}
+	return detail
 }
 
 // completeLeases adds what only the members' memory has: the remaining times, and the
@@ -271,7 +280,7 @@ func (s *activityServer) readQueue(view *kv.View, name string, leases []int64, r
 			l, _ := s.machine.Leases().Lookup(id) // it may have expired since the view
 			record := found.Records[0]
 			queue = append(queue, &admin.Contender{
-				Lease: &admin.LeaseDetail{Id: id, Ttl: l.TTL}, Value: activity.Truncate(record.Value()), CreateRevision: record.CreateRevision(),
+				Lease: leaseDetail(id, l), Value: activity.Truncate(record.Value()), CreateRevision: record.CreateRevision(),
 			})
 		}
 	}
@@ -297,7 +306,7 @@ func (s *activityServer) findBlocker(view *kv.View, name string, before int64, r
 		return nil, nil, err
 	}
 	l, _ := s.machine.Leases().Lookup(id) // a plain key has none
-	return key, &admin.Contender{Lease: &admin.LeaseDetail{Id: id, Ttl: l.TTL}, CreateRevision: before}, reserve(detailBytes)
+	return key, &admin.Contender{Lease: leaseDetail(id, l), CreateRevision: before}, reserve(detailBytes)
 }
 
 // findAcquisition returns the revision since which the key that was created at a revision holds
@@ -341,7 +350,7 @@ func (s *activityServer) addOrigins(queue []*admin.Contender, acquired int64) er
 			if err != nil {
 				return err
 			}
-			if origin.User != "" {
+			if owner := c.Lease.Owner; origin.User != "" && (owner == nil || owner.User == origin.User) { // it adds the issuer
 				c.Lease.Owner = activity.Client{User: origin.User, Issuer: origin.Issuer}.Proto()
 			}
 		}

@@ -171,6 +171,8 @@ func describeAdministration(request any) (subject string, changes bool) {
 		return fmt.Sprintf("%v %s", r.Action, hexid.Short(r.Successor)), r.Action != admin.FenceRequest_GET
 	case *admin.ApplyAccessRequest:
 		return describeDelta(r), true
+	case *admin.RevokeLeasesRequest:
+		return r.Owner, !r.DryRun
 	case *pb.MemberAddRequest:
 		return strings.Join(r.PeerURLs, ","), true
 	case *pb.MemberUpdateRequest:

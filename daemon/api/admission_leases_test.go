@@ -14,22 +14,6 @@ import (
 	"github.com/cleatd/cleat/internal/state"
 )
 
-func TestLeases_AreLimitedByMemory(t *testing.T) {
-	s := startServer(t, nil)
-	s.resize(budget.Sessions, 512) // one lease
-	user := s.callFrom(t, state.Identity{Name: "app"})
-	if err := s.admission.AdmitLease(user.caller.Identity, 0); err != nil {
-		t.Fatal(err)
-	}
-	for range 2 { // as the administrator
-		if _, err := pb.NewLeaseClient(s.dial(t)).LeaseGrant(t.Context(), &pb.LeaseGrantRequest{TTL: 100}); err != nil {
-			t.Fatal(err)
-		}
-	}
-	_, err := s.services.lease.leaseGrant(t.Context(), user, &pb.LeaseGrantRequest{TTL: 100})
-	wantStatus(t, "a user's grant", err, admission.ErrTooManyLeases)
-}
-
 func TestLeases_ListsAreAdmittedAsReads(t *testing.T) {
 	s := startServer(t, nil)
 	conn, ctx := s.dial(t), t.Context()

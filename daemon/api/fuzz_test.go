@@ -121,6 +121,7 @@ func requests() map[string]proto.Message {
 	all[admin.Activity_Report_FullMethodName] = &admin.ReportRequest{Counters: true, WatcherLimit: 3, WatcherPrefix: []byte("a")}
 	all[admin.Activity_Leases_FullMethodName] = &admin.LeasesRequest{Limit: 3}
 	all[admin.Activity_Locks_FullMethodName] = &admin.LocksRequest{Prefix: []byte("l"), Limit: 3}
+	all[admin.Activity_RevokeLeases_FullMethodName] = &admin.RevokeLeasesRequest{Owner: "alice"}
 	all[admin.Source_Revocations_FullMethodName] = &admin.SourceRevocationsRequest{Known: []byte("a")}
 	all[admin.Source_Fence_FullMethodName] = &admin.FenceRequest{Action: admin.FenceRequest_LIFT, Successor: 7, Index: 1}
 	all[admin.Access_ReadAccess_FullMethodName] = &admin.ReadAccessRequest{}

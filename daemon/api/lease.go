@@ -57,8 +57,12 @@ func (s *leaseServer) leaseGrant(ctx context.Context, c call, r *pb.LeaseGrantRe
 	if err != nil {
 		return nil, err
 	}
-	if err := s.admission.AdmitLease(id, s.machine.Leases().Len()); err != nil {
-		return nil, err
+	if !id.Root {
+		done, err := s.admission.AdmitLease(state.LeaseOwner(id.Name, s.machine.Format()), s.machine.Leases())
+		if err != nil {
+			return nil, err
+		}
+		defer done()
 	}
 	for r.ID == 0 {
 		r.ID = rand.Int64()

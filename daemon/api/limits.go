@@ -36,7 +36,7 @@ func newTeamLimits(c Config) *teamLimits {
 
 // Limits returns the use of each limit at this member. It neither waits nor reads the store.
 func (s *Server) Limits() []*admin.LimitUse {
-	return slices.Concat(s.teams.quotas.Use(), s.teams.rates.Use())
+	return slices.Concat(s.teams.quotas.Use(), s.teams.rates.Use(), s.leaseLimits())
 }
 
 // pace waits until the rates of the caller's roles allow a write, and returns the call without

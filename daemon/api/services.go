@@ -42,7 +42,7 @@ func (s *Server) newServices(m *metrics, alarms *alarmSources) services {
 		kv:    &kvServer{replica: r, writer: w},
 		watch: watches,
 		activity: &activityServer{
-			replica: r, tracker: s.dispatcher.tracker, watches: watches,
+			replica: r, tracker: s.dispatcher.tracker, watches: watches, revoker: leases,
 			peers: func(yield func(*admission.Peer) bool) { s.listeners.Peers(yield) }, // they are created later
 			slots: make(chan struct{}, maxActivityRequests), memberID: c.MemberID, others: c.OtherActivity, remaining: c.EstimateRemaining,
 		},

@@ -222,6 +222,8 @@ func (a *applier) dispatch(k kind, body []byte) (Reply, error) {
 		return with(body, new(pb.LeaseGrantRequest), a.grant)
 	case kindLeaseRevoke:
 		return with(body, new(pb.LeaseRevokeRequest), a.revokeRequest)
+	case kindLeaseRevokeOwned:
+		return a.revokeOwned(body)
 	case kindLeaseExpire:
 		return a.expire(body)
 	case kindLeaseCheckpoint:

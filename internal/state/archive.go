@@ -57,7 +57,7 @@ func (m *Machine) noteChange(index uint64) {
 // needsTime reports whether a command changes users, roles or leases. It may make no revision, so
 // the store keeps no time for it, but a replay to a time finds the [TimeCommand] in the log.
 func (k kind) needsTime() bool {
-	return k >= kindLeaseGrant && k <= kindLeaseExpire || k.isAuth() && k != kindAuthenticate
+	return k >= kindLeaseGrant && k <= kindLeaseExpire || k == kindLeaseRevokeOwned || k.isAuth() && k != kindAuthenticate
 }
 
 // AwaitUntimed returns when the log has a change that no [TimeCommand] follows. Only one

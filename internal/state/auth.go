@@ -20,7 +20,8 @@ import (
 
 // needsAdmin reports whether a command requires the root role.
 func (k kind) needsAdmin() bool {
-	return k == kindCompact || k == kindAlarmOn || k == kindAlarmOff || k == kindFence || k.changesRules()
+	return k == kindCompact || k == kindAlarmOn || k == kindAlarmOff || k == kindFence || k == kindLeaseRevokeOwned ||
+		k.changesRules()
 }
 
 func (k kind) changesRules() bool { return k.isAuth() && k != kindAuthenticate }

@@ -73,6 +73,7 @@ const (
 	kindRecover
 	kindTime
 	kindMemberClaim
+	kindLeaseRevokeOwned
 )
 
 // Commands for users and roles (see auth.go).
@@ -110,7 +111,9 @@ const (
 const kindFence kind = 80
 
 // isClientWrite reports whether a command is a client's change of keys or leases.
-func (k kind) isClientWrite() bool { return k >= kindPut && k <= kindLeaseRevoke }
+func (k kind) isClientWrite() bool {
+	return k >= kindPut && k <= kindLeaseRevoke || k == kindLeaseRevokeOwned
+}
 
 const (
 	flagRoot        = 1

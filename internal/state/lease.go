@@ -27,11 +27,16 @@ func (t leaseTable) First(from, to []byte) ([]byte, error) {
 	return t.batch.First(tableLease, from, to)
 }
 
-func (a *applier) grant(r *pb.LeaseGrantRequest) (Reply, error) {
-	var owner string
-	if a.format >= AccessFormat {
-		owner = a.caller.Name
+// LeaseOwner returns the owner of a lease that is granted to a user in a cluster of that format.
+func LeaseOwner(user string, format uint32) string {
+	if format < AccessFormat {
+		return ""
 	}
+	return user
+}
+
+func (a *applier) grant(r *pb.LeaseGrantRequest) (Reply, error) {
+	owner := LeaseOwner(a.caller.Name, a.format)
 	if err := a.machine.leases.Grant(leaseTable{a.batch}, r.ID, r.TTL, a.index, owner); err != nil {
 		return Reply{}, err
 	}
@@ -44,14 +49,15 @@ func (a *applier) revokeRequest(r *pb.LeaseRevokeRequest) (Reply, error) {
 	if err := a.authorizer().writeLease(r.ID); err != nil {
 		return Reply{}, err
 	}
-	return a.revoke(r.ID)
+	reply, _, err := a.revoke(r.ID)
+	return reply, err
 }
 
 // revoke removes a lease and deletes its keys, in key order and in one
 // revision. It holds them in memory only for [Machine.ObserveRevocation].
-func (a *applier) revoke(id int64) (_ Reply, err error) {
+func (a *applier) revoke(id int64) (_ Reply, keys int64, err error) {
 	if _, known := a.machine.leases.Lookup(id); !known {
-		return Reply{}, lease.ErrNotFound
+		return Reply{}, 0, lease.ErrNotFound
 	}
 	var kept [][]byte
 	observed := a.machine.revocations.observed(id)
@@ -64,15 +70,16 @@ func (a *applier) revoke(id int64) (_ Reply, err error) {
 			}
 			remove(key) // DeleteEach takes all keys
 			a.detach(key, id)
+			keys++
 			return nil
 		})
 	})
 	if err != nil {
-		return Reply{}, err
+		return Reply{}, 0, err
 	}
 	a.machine.leases.Remove(leaseTable{a.batch}, id)
 	a.machine.revocations.notify(id, kept)
-	return Reply{Revision: t.Revision()}, nil
+	return Reply{Revision: t.Revision()}, keys, nil
 }
 
 // leaderNumbers decodes what a leader has measured by its clock, in groups of
@@ -107,7 +114,7 @@ func (a *applier) expire(body []byte) (Reply, error) {
 		if !a.machine.leases.Contains(r) {
 			continue
 		}
-		if _, err := a.revoke(r.ID); err != nil {
+		if _, _, err := a.revoke(r.ID); err != nil {
 			return Reply{}, err
 		}
 	}

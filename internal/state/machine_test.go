@@ -139,6 +139,7 @@ func TestApply_UnknownCommandStopsTheMember(t *testing.T) {
 func FuzzCommand(f *testing.F) {
 	f.Add(put("a", "1"))
 	f.Add(FormCommand(7))
+	f.Add(RevokeOwnedCommand(Identity{Root: true}, "app", []int64{1, -1}))
 	f.Add(LedgerCommand(time.Unix(1, 0), []Op{{Bucket: "b", Key: []byte("k"), Value: []byte("v"), If: Equals, Old: []byte("o")}}))
 	f.Add(ExpireCommand(term, []lease.Ref{{ID: 1, Granted: 2}}))
 	f.Fuzz(func(t *testing.T, command []byte) {
@@ -148,6 +149,7 @@ func FuzzCommand(f *testing.F) {
 			}
 			_, _, _ = decodeOps(body) // must not panic
 			_, _ = readUvarints(body, 2)
+			_, _, _ = decodeRevokeOwned(body)
 		}
 		_, _ = ParseResult(command)
 	})

@@ -84,6 +84,13 @@ func Writes(s *kv.Store, command []byte, fn func(kv.Range)) (other string) {
 		revoke := new(pb.LeaseRevokeRequest)
 		err, other = proto.Unmarshal(body, revoke), partLeases
 		leased(revoke.ID)
+	case k == kindLeaseRevokeOwned:
+		var ids []uint64
+		_, ids, err = decodeRevokeOwned(body)
+		for _, id := range ids {
+			leased(int64(id))
+		}
+		other = partLeases
 	case k == kindLeaseExpire:
 		var numbers []uint64 // the term, and pairs that begin with an ID
 		numbers, err = readUvarints(body, 1)

@@ -80,10 +80,24 @@ func leaseRevokeCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "revoke",
 		Usage:     "Revoke a lease and delete its keys",
-		ArgsUsage: "ID",
-		Description: `Example:
-  cleatctl lease revoke 694d5765fc71500b`,
-		Action: connect.ActionWith(output.KeyFormats, connect.Choose, leaseArgument, leaseRevoke),
+		ArgsUsage: "[ID]",
+		Description: `With --owner, which is for administrators, it revokes all leases that were granted to a
+user. It counts them and their keys, and asks first. If it is interrupted, run it again.
+"cleatctl lease list --long" shows who has leases.
+
+Examples:
+  cleatctl lease revoke 694d5765fc71500b
+  cleatctl lease revoke --owner billing`,
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "owner", Usage: "Revoke all leases of `USER`, instead of one ID"},
+			&cli.BoolFlag{Name: "yes", Usage: "With --owner, do not ask for confirmation"},
+		},
+		Action: func(c *cli.Context) error {
+			if c.IsSet("owner") {
+				return leaseRevokeOwned(c)
+			}
+			return connect.ActionWith(output.KeyFormats, connect.Choose, leaseArgument, leaseRevoke)(c)
+		},
 	}
 }
 
@@ -156,7 +170,8 @@ func leaseListCommand() *cli.Command {
 		Name:  "list",
 		Usage: "List active leases",
 		Description: `With --long, which is for administrators, USER and ADDRESS name the client that has
-last granted or renewed the lease.
+last granted or renewed the lease. If no member remembers it, as after a restart, USER is
+the lease's owner, who was granted it.
 
 Examples:
   cleatctl lease list

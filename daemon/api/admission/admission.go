@@ -42,6 +42,7 @@ func LimitsFor(memory int64, cores int) Limits {
 type Controller struct {
 	memory          *budget.Budget
 	leases          *budget.Account
+	grants          pendingGrants
 	limits          atomic.Pointer[Limits]
 	maxMessageBytes atomic.Int64 // the size of the largest message that gRPC accepts
 	slots           *Semaphore
@@ -63,6 +64,7 @@ func New(l Limits, maxMessageBytes int, r prometheus.Registerer, log *slog.Logge
 		shed: newLoadShedding(r, log),
 	}
 	a.leases = a.memory.Connect(budget.User{Name: "\x00leases"})
+	a.grants.byOwner = make(map[string]int)
 	a.writes.moderate, a.writes.heavy = semaphore.NewWeighted(costlyWritesCost), semaphore.NewWeighted(costlyWritesCost)
 	a.SetLimits(l)
 	a.SetMaxMessageBytes(maxMessageBytes)

@@ -11,7 +11,6 @@ import (
 
 	"github.com/cleatd/cleat/daemon/api/budget"
 	"github.com/cleatd/cleat/daemon/api/wire"
-	"github.com/cleatd/cleat/internal/state"
 )
 
 // Connections, streams, watchers, waiting contenders and leases hold memory for as long as
@@ -28,18 +27,11 @@ const (
 	// openRequestCopies is how many copies of an open call's request may be in memory:
 	// a lock's name is also in its key, its range and its cursor.
 	openRequestCopies = 8
-	// leaseBytes is the memory of a lease in the table and in the leader's keeper.
-	leaseBytes = 256
 )
 
-var (
-	// ErrTooManyOpen refuses a stream, a watcher or a waiting call.
-	ErrTooManyOpen = status.Error(codes.ResourceExhausted,
-		"cleat: too many watchers, streams and waiting calls for this member's memory: close some, use shorter keys, or raise memory-bytes")
-	// ErrTooManyLeases is the error of AdmitLease.
-	ErrTooManyLeases = status.Error(codes.ResourceExhausted,
-		"cleat: this member has no memory for more leases: revoke some, share one between keys, or raise memory-bytes")
-)
+// ErrTooManyOpen refuses a stream, a watcher or a waiting call.
+var ErrTooManyOpen = status.Error(codes.ResourceExhausted,
+	"cleat: too many watchers, streams and waiting calls for this member's memory: close some, use shorter keys, or raise memory-bytes")
 
 // Holding is the memory of one open call or HTTP request. Unless a method says otherwise, it
 // is in the pool of sessions. Its methods may be called concurrently, and after Close.
@@ -100,25 +92,4 @@ func (a *Controller) OpenCall(ctx context.Context, from *Caller, urgent bool) (_
 		return h, func() {}, nil
 	}
 	return h, h.Close, nil
-}
-
-// maxLeaseBytes is an eighth of the memory. Other members grant leases however
-// full this one is, so they may come on top of that pool.
-func (a *Controller) maxLeaseBytes() int64 {
-	return a.limits.Load().Pools.Most[budget.Sessions] * 2 / 7
-}
-
-// CountLeases records how many leases exist. Other members grant them too, so it is called
-// regularly. Calls must not overlap.
-func (a *Controller) CountLeases(existing int) {
-	a.leases.Overdraw(budget.Sessions, min(int64(existing)*leaseBytes, a.maxLeaseBytes())-a.leases.Held()[budget.Sessions])
-}
-
-// AdmitLease refuses a grant beyond the limit, except the local administrator's.
-// Grants in flight can exceed it.
-func (a *Controller) AdmitLease(id state.Identity, existing int) error {
-	if id.Root || int64(existing)*leaseBytes < a.maxLeaseBytes() {
-		return nil
-	}
-	return a.shed.refuse(shedLeases, ErrTooManyLeases)
 }
