@@ -46,6 +46,7 @@ type connUsage struct {
 	slots atomic.Int64                 // the number of slots that the connection's reads hold
 
 	draining atomic.Bool
+	urgent   atomic.Bool // the connection has a call that OpenCall has admitted as urgent
 }
 
 // AddConn counts a connection until it is closed. gRPC servers call it themselves. A connection
@@ -102,7 +103,7 @@ func (c *Conn) Write(b []byte) (written int, err error) {
 		if len(b) > recordBytes && c.Peer.Remote != "" && !c.Peer.gateway {
 			u.admission.largeWrites.Add(1)
 			defer u.admission.largeWrites.Add(-1)
-			u.memory.Overdraw(budget.Sessions, largeWriteBytes)
+			u.memory.Overdraw(budget.Sessions, budget.Small, largeWriteBytes)
 			defer u.memory.Give(budget.Sessions, largeWriteBytes)
 		}
 	}

@@ -39,6 +39,7 @@ const freeReadBytes, recordBytes, readBufferCopies = 3 << 10, 16 << 10, 3
 // countBuffers is called after each read. The buffers have grown already, and only a new
 // connection starts with small ones. So a connection that takes the pool beyond its maximum
 // is drained. Write buffers are left out, or clients that do not read would get all others drained.
+// So are the leases that come on top of the pool.
 func (c *Conn) countBuffers(read int) {
 	known, u := max(c.largestRead, freeReadBytes), c.Peer.usage
 	read = min(read, recordBytes)
@@ -47,8 +48,9 @@ func (c *Conn) countBuffers(read int) {
 	}
 	c.largestRead = read
 	a, bytes := u.admission, int64(readBufferCopies*(read-known))
-	u.memory.Overdraw(budget.Sessions, bytes)
+	u.memory.Overdraw(budget.Sessions, budget.Small, bytes)
 	lasting := a.memory.Used()[budget.Sessions] - a.largeWrites.Load()*largeWriteBytes
+	lasting -= a.leases.Excess()[budget.Sessions]
 	if lasting > a.limits.Load().Pools.Most[budget.Sessions] && !c.Peer.Draining() && !c.Peer.Identity.Root {
 		a.shed.count(shedConns)
 		c.drain()

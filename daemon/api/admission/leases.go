@@ -96,8 +96,9 @@ func (a *Controller) maxLeaseBytes() int64 {
 }
 
 // CountLeases records how many leases exist. Other members grant them too, so it is called
-// regularly. Calls must not overlap.
+// regularly. Calls must not overlap. Leases do not take the last quarter of the pool: the budget
+// does not know their owners, so a user that also leaks watchers would get the others' room.
 func (a *Controller) CountLeases(existing int) {
 	bytes := min(int64(existing)*leaseBytes, a.maxLeaseBytes())
-	a.leases.Overdraw(budget.Sessions, bytes-a.leases.Held()[budget.Sessions])
+	a.leases.Overdraw(budget.Sessions, budget.Spare, bytes-a.leases.Held()[budget.Sessions])
 }

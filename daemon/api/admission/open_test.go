@@ -3,6 +3,8 @@
 package admission
 
 import (
+	"errors"
+	"fmt"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -156,4 +158,70 @@ func TestLeases_LeaveRoomForRenewalsBesideManyWatchers(t *testing.T) {
 	if _, _, err := a.OpenCall(t.Context(), bob, true); err != nil || a.conns.Load() != 1 {
 		t.Errorf("%d connections; a stream of renewals: %v", a.conns.Load(), err)
 	}
+}
+
+// The leaks are spread over connections, because a single one is refused earlier.
+func TestSessions_LeaksOfOneUserLeaveRoomForAnother(t *testing.T) {
+	const conns = 50
+	everywhere := func(a *Controller, open func(*Caller) error) {
+		var from []*Caller
+		for range conns {
+			from = append(from, a.user("noisy"))
+		}
+		for i := 0; open(from[i%conns]) == nil || i < conns; i++ {
+		}
+	}
+	calls := func(urgent bool) func(*Controller) {
+		return func(a *Controller) {
+			everywhere(a, func(c *Caller) error {
+				_, _, err := a.OpenCall(t.Context(), c, urgent)
+				return err
+			})
+		}
+	}
+	leaks := map[string]func(*Controller){
+		"nothing": func(*Controller) {},
+		"watchers": func(a *Controller) {
+			everywhere(a, func(c *Caller) error { return newHolding(c.Peer).Grow(16 << 10) })
+		},
+		"waiting locks":      calls(false),
+		"keep-alive streams": calls(true),
+		"leases": func(a *Controller) {
+			for n := int(a.leases.Held()[budget.Sessions] / leaseBytes); n <= a.leaseRoom(); n += 1024 {
+				a.CountLeases(n)
+			}
+		},
+	}
+	for first := range leaks {
+		for second := range leaks {
+			for third := range leaks {
+				a := newController()
+				a.SetLimits(LimitsFor(256<<20, 2))
+				for _, kind := range []string{first, second, third} {
+					leaks[kind](a)
+				}
+				if err := a.openApplication(t); err != nil {
+					t.Errorf("after leaks of %s, %s and %s: %v", first, second, third, err)
+				}
+			}
+		}
+	}
+}
+
+// openApplication opens what an application needs: a connection that sends large requests, a stream of
+// renewals, ten other streams or waiting locks, and 250 watchers.
+func (a *Controller) openApplication(t *testing.T) error {
+	from := &Caller{Peer: a.NetworkPeer(a.user("quiet").Identity, "10.0.0.1:1")}
+	c := a.connect(from.Peer)
+	defer c.Close()
+	c.countBuffers(recordBytes)
+	if from.usage.memory.Held()[budget.Sessions] < connBytes || from.Draining() {
+		return errors.New("the connection is a guest, or drained")
+	}
+	for i := range 11 {
+		if _, _, err := a.OpenCall(t.Context(), from, i == 0); err != nil {
+			return fmt.Errorf("stream %d: %w", i, err)
+		}
+	}
+	return newHolding(from.Peer).Grow(250 * (WatcherBytes + WatcherSlotBytes + 3*128))
 }

@@ -139,9 +139,9 @@ func (a *Account) Force(p Pool, n int64) {
 	}
 }
 
-// Overdraw is Force for bytes that have a bound of their own. Those that do not fit take no
-// room from others, so one client cannot close the pool to all. A negative n returns bytes.
-func (a *Account) Overdraw(p Pool, n int64) {
+// Overdraw is Force for bytes that have a bound of their own. Those that do not fit at the rank
+// take no room from others, so one client cannot close the pool to all. A negative n returns bytes.
+func (a *Account) Overdraw(p Pool, r Rank, n int64) {
 	if n <= 0 {
 		a.Force(p, n)
 		return
@@ -149,7 +149,7 @@ func (a *Account) Overdraw(p Pool, n int64) {
 	a.budget.mu.Lock()
 	defer a.budget.mu.Unlock()
 	if !a.closed && !a.conn.closed {
-		a.addExcessLocked(p, min(n, max(a.shortfallLocked(p, Small, n), 0)))
+		a.addExcessLocked(p, min(n, max(a.shortfallLocked(p, r, n), 0)))
 		a.addLocked(p, n)
 	}
 }
@@ -162,6 +162,13 @@ func (a *Account) Held() Bytes {
 	a.budget.mu.Lock()
 	defer a.budget.mu.Unlock()
 	return a.held
+}
+
+// Excess returns the part of what the account's connection holds that Overdraw found no room for.
+func (a *Account) Excess() Bytes {
+	a.budget.mu.Lock()
+	defer a.budget.mu.Unlock()
+	return a.conn.excess
 }
 
 // Close returns all that the account holds. Later reservations and returns of it and of its
@@ -197,7 +204,13 @@ func (a *Account) shortfallLocked(p Pool, r Rank, n int64) int64 {
 	if a.user.Administrator {
 		used = min(used, byUser+limit/4*3)
 	}
-	return int64(r)*(limit/64+byUser/32+(a.conn.held[p]+n)/16) - (limit - used)
+	free := int64(r) * (limit/64 + byUser/32 + (a.conn.held[p]+n)/16)
+	if p == Sessions && r > Small && r < Spare {
+		// Sessions cannot wait. So a user who holds little needs hardly more room for a watcher than
+		// for a connection, even if another one has filled the pool with connections.
+		free -= int64(r-Small) * max(limit/64-byUser, 0)
+	}
+	return free - (limit - used)
 }
 
 func (a *Account) addLocked(p Pool, n int64) {

@@ -210,17 +210,17 @@ func TestOverdraw_TakesNoRoomFromOthers(t *testing.T) {
 	b := newBudget()
 	full, other := b.Connect(alice), b.Connect(bob)
 	taken := fill(full, Small)
-	full.Overdraw(Sessions, limit)
+	full.Overdraw(Sessions, Small, limit)
 	if full.Take(Sessions, Small, 256) || !other.Take(Sessions, Large, limit/16) {
 		t.Error("only the overdrawn connection must be refused")
 	}
 	other.Close()
-	full.Overdraw(Sessions, -limit/2)
+	full.Overdraw(Sessions, Small, -limit/2)
 	if b.Used()[Sessions] != taken+limit/2 || fill(b.Connect(bob), Small) > limit-taken {
 		t.Errorf("a return has made room that does not exist: %v", b.Used())
 	}
 	full.Close()
-	full.Overdraw(Sessions, limit)
+	full.Overdraw(Sessions, Small, limit)
 	if b.excess != (Bytes{}) {
 		t.Errorf("an excess of %v is left", b.excess)
 	}

@@ -203,7 +203,7 @@ func (c *Call) Hold(bytes int) (fits bool) {
 func (c *Call) Force(bytes int) {
 	if n := charged(int64(bytes)); n > 0 {
 		c.change(func() {
-			c.conn.Overdraw(Requests, n)
+			c.conn.Overdraw(Requests, Small, n)
 			c.fixed += n
 		})
 	}
