@@ -5,9 +5,14 @@
 package session
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/cleatd/cleat/internal/state"
 )
@@ -47,5 +52,52 @@ func TestLeases_AreRevokedByOwnerAfterARestart(t *testing.T) {
 		if got := strings.TrimSpace(m.must(t, step.line)); got != step.want {
 			t.Errorf("%s: %q, want %q", step.line, got, step.want)
 		}
+	}
+}
+
+// BenchmarkRevokeOwned revokes leases with one key each, and reports the slowest put meanwhile.
+func BenchmarkRevokeOwned(b *testing.B) {
+	for _, n := range []int{10_000, 100_000} {
+		b.Run(fmt.Sprint(n), func(b *testing.B) {
+			m := startCleatd(b)
+			c := m.Client(b)
+			var slowest time.Duration
+			for b.Loop() {
+				b.StopTimer()
+				leakLeases(b, c, n)
+				b.StartTimer()
+				revoked := make(chan error, 1)
+				go func() { revoked <- m.Command(b, "lease", "revoke", "--owner=root", "--yes").Run() }()
+				for len(revoked) == 0 {
+					began := time.Now()
+					if _, err := c.Put(b.Context(), "other", ""); err != nil {
+						b.Error(err)
+					}
+					slowest = max(slowest, time.Since(began))
+				}
+				left, err := c.Get(b.Context(), "leak/", clientv3.WithPrefix(), clientv3.WithCountOnly())
+				if err = errors.Join(err, <-revoked); err != nil || left.Count != 0 {
+					b.Fatalf("keys left: %v, %v", left, err)
+				}
+			}
+			b.ReportMetric(slowest.Seconds()*1000, "slowest-put-ms")
+		})
+	}
+}
+
+func leakLeases(b *testing.B, c *clientv3.Client, n int) {
+	var leaking errgroup.Group
+	leaking.SetLimit(256)
+	for i := range n {
+		leaking.Go(func() error {
+			l, err := c.Grant(b.Context(), 3600)
+			if err == nil {
+				_, err = c.Put(b.Context(), fmt.Sprint("leak/", i), "v", clientv3.WithLease(l.ID))
+			}
+			return err
+		})
+	}
+	if err := leaking.Wait(); err != nil {
+		b.Fatal(err)
 	}
 }
