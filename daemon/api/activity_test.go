@@ -323,7 +323,7 @@ func BenchmarkMeter(b *testing.B) {
 			for i := range puts {
 				puts[i].Key = fmt.Appendf(nil, "/registry/pods/%d/web", i)
 			}
-			ctx, c := b.Context(), call{new(caller), time.Now()}
+			ctx, c := b.Context(), call{caller: new(caller), start: time.Now()}
 			b.ReportAllocs()
 			for i := 0; b.Loop(); i++ {
 				s.authorizer.identify(ctx, c.caller, from)

@@ -227,11 +227,6 @@ func (c *caller) isAdmin() bool {
 	return c.id.Root || c.rules.Enabled && c.rules.CheckAdmin(auth.Caller(c.id)) == nil
 }
 
-// fairClient returns the name under which the caller waits for its turn.
-func (c *caller) fairClient() admission.FairClient {
-	return admission.FairClient{User: c.User(), Conn: c.Peer}
-}
-
 // client returns the name under which the activity counters know the caller.
 func (c *caller) client() activity.Client {
 	return activity.Client{User: c.User(), Issuer: c.Issuer(), Address: c.Host}

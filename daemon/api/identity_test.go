@@ -59,7 +59,7 @@ func logIn(t testing.TB, conn *grpc.ClientConn, name string) string {
 
 // callFrom returns a call without a token over a new connection.
 func (s *testServer) callFrom(t testing.TB, id state.Identity) call {
-	c := call{new(caller), time.Now()}
+	c := call{caller: new(caller), start: time.Now()}
 	s.authorizer.identify(t.Context(), c.caller, s.admission.NetworkPeer(id, "127.0.0.1:1"))
 	return c
 }

@@ -47,29 +47,31 @@ func (t *teamLimits) pace(ctx context.Context, c call, request proto.Message) (c
 		return c, nil
 	}
 	id, err := c.identity(ctx)
-	if err != nil || id.Root {
+	size := proto.Size(request)
+	if err != nil || id.Root || size > c.authorizer.limits.Load().MaxRequestBytes { // which is refused
 		return c, err
 	}
 	user, _ := c.rules.User(id.Name)
-	waited, err := t.rates.Wait(ctx, c.fairClient(), user.Roles, proto.Size(request))
-	c.paced += waited
-	return call{c.caller, c.start.Add(waited)}, err
+	waited, err := t.rates.Wait(ctx, &c.Caller, user.Roles, size)
+	c.paced, c.start = c.paced+waited, c.start.Add(waited)
+	return c, err
 }
 
-// admitPuts refuses a request with a put below a full prefix, in either branch. The caller calls
-// release after the proposal. A put that the caller may not write is left for the state to
-// refuse, so nobody can probe or occupy the quota of another team.
-func (t *teamLimits) admitPuts(ctx context.Context, c call, id state.Identity, request proto.Message) (release func(), _ error) {
+// quotasOf returns the quotas that the puts of a request count against, in either branch, and
+// fails if one is reached. A put that the caller may not write is left for the state to refuse,
+// so nobody learns about the quota of another team.
+func (t *teamLimits) quotasOf(ctx context.Context, c call, id state.Identity, request proto.Message) (limits.Touched, error) {
 	if !t.quotas.Any() {
-		return func() {}, nil
+		return nil, nil
 	}
-	return t.quotas.Admit(ctx, func(yield func([]byte, int) bool) {
-		for _, put := range appendPuts(nil, request) {
-			if c.rules.CheckWrite(auth.Caller(id), put.Key, nil) == nil && !yield(put.Key, len(put.Value)) {
-				return
-			}
+	var touched limits.Touched
+	for _, put := range appendPuts(nil, request) {
+		if c.rules.CheckWrite(auth.Caller(id), put.Key, nil) == nil {
+			touched = t.quotas.Touch(touched, put.Key)
 		}
-	})
+	}
+	touched.AwaitCounts(ctx)
+	return touched, touched.Check()
 }
 
 func appendPuts(puts []*pb.PutRequest, request proto.Message) []*pb.PutRequest {

@@ -4,10 +4,12 @@ package api
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -84,6 +86,33 @@ func TestQuota_RefusesOnlyPutsBelowItsPrefix(t *testing.T) {
 	s.limitTeams(t, auth.Limits{})
 	if _, err := keys.Put(alice, &pb.PutRequest{Key: []byte("a/3")}); err != nil {
 		t.Errorf("without the quota: %v", err)
+	}
+}
+
+// The writers have 50 MB in flight.
+func TestQuota_IsOvershotByAtMostTheWindow(t *testing.T) {
+	const quota, size, window = 1 << 20, 100_000, 4 << 20
+	s := startServer(t, nil)
+	s.enableAuth(t)
+	s.limitTeams(t, auth.Limits{Quotas: []auth.Quota{{Prefix: "a", Bytes: quota}}})
+	keys, alice := pb.NewKVClient(s.dial(t)), s.asAlice(t)
+	put := &pb.PutRequest{Key: []byte("a"), Value: make([]byte, size)}
+	_, _ = rand.Read(put.Value) // it never fails
+	var writers sync.WaitGroup
+	for range 500 {
+		writers.Go(func() {
+			var err error
+			for err == nil {
+				_, err = keys.Put(alice, put)
+			}
+			if !errors.Is(err, rpctypes.ErrGRPCNoSpace) {
+				t.Error(err)
+			}
+		})
+	}
+	writers.Wait()
+	if stored := (s.store.Revision() - 1) * size; stored < quota || stored > quota+window+size {
+		t.Errorf("%d bytes with a quota of %d", stored, quota)
 	}
 }
 

@@ -85,11 +85,14 @@ func (r *replica) agree(ctx context.Context, c call, command []byte) (state.Repl
 // not wait. Neither do lease renewals and health checks, which propose nothing.
 func (r *replica) proposeInTurn(ctx context.Context, c call, command []byte) ([]byte, error) {
 	if !c.isAdmin() {
-		weight, err := r.window.Enter(ctx, c.fairClient(), len(command))
+		weight, err := r.window.Enter(ctx, c.FairClient(), len(command))
 		if err != nil {
 			return nil, err
 		}
 		defer r.window.Leave(weight)
+	}
+	if err := c.quotas.Check(); err != nil { // only here does the window bound what has passed the check
+		return nil, err
 	}
 	return r.node.Propose(ctx, command)
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/cleatd/cleat/daemon/api/activity"
 	"github.com/cleatd/cleat/daemon/api/admission"
 	"github.com/cleatd/cleat/daemon/api/budget"
+	"github.com/cleatd/cleat/daemon/api/limits"
 	"github.com/cleatd/cleat/daemon/api/wire"
 	"github.com/cleatd/cleat/internal/protofield"
 	"github.com/cleatd/cleat/internal/state"
@@ -47,12 +48,13 @@ type dispatcher struct {
 // call is what a handler knows about its call, besides the request.
 type call struct {
 	*caller
-	start time.Time // the time from which the timeout for consensus counts
+	start  time.Time      // the time from which the timeout for consensus counts
+	quotas limits.Touched // those of the puts that it proposes
 }
 
 // restarted returns the call with a new start time: it has waited for
 // clients, not for consensus.
-func (c call) restarted() call { return call{c.caller, time.Now()} }
+func (c call) restarted() call { return call{c.caller, time.Now(), c.quotas} }
 
 // handler serves a unary call. It returns a proto.Message, a [wire.Message] or [wire.Buffers].
 type handler[P any] = func(context.Context, call, P) (any, error)
@@ -94,11 +96,11 @@ func unary[R any, P request[R]](to *description, name string, handle handler[P])
 	serve := func(_ any, ss grpc.ServerStream) error {
 		ctx, u := ss.Context(), new(unaryCall[R])
 		tracked := budget.CallOf(ctx)
-		arrival := d.admission.Receive(ctx, tracked, func() error { return ss.RecvMsg(&u.encoded) })
+		arrival := d.admission.Receive(ctx, &u.caller.Caller, tracked, func() error { return ss.RecvMsg(&u.encoded) })
 		if arrival != nil && !errors.Is(arrival, budget.ErrNoRoom) {
 			return arrival
 		}
-		c := call{&u.caller, time.Now()}
+		c := call{caller: &u.caller, start: time.Now()}
 		m.started.Inc()
 		err := d.begin(ctx, c.caller, exposed, &d.metrics.unaryClients)
 		bytes, reserved := 0, int64(0)
@@ -186,7 +188,7 @@ func (d *description) stream(name, kind string, handle func(*rpcStream) error) {
 	})
 	serve := func(_ any, ss grpc.ServerStream) error {
 		m.started.Inc()
-		_, err := run(ss.Context(), call{&caller{stream: true}, time.Now()}, ss)
+		_, err := run(ss.Context(), call{caller: &caller{stream: true}, start: time.Now()}, ss)
 		m.done(status.Code(err))
 		return err
 	}

@@ -237,7 +237,7 @@ func (w *watchStream) take() (d watch.Delivery, responses []wire.Buffers, ready 
 	if turns.TryAcquire(1) {
 		defer turns.Release(1)
 	} else if !w.group.NextFits(wire.MaxCopiedBytes) {
-		if turns.Acquire(w.stream.ctx, w.stream.fairClient(), 1) != nil { // no holder waits for a client
+		if turns.Acquire(w.stream.ctx, w.stream.FairClient(), 1) != nil { // no holder waits for a client
 			return d, nil, false // the stream was canceled
 		}
 		defer turns.Release(1)

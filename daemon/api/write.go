@@ -59,11 +59,10 @@ func (w *writer) submit(ctx context.Context, c call, r write, command func(state
 	if err != nil {
 		return nil, err
 	}
-	release, err := w.teams.admitPuts(ctx, c, id, r.request)
+	c.quotas, err = w.teams.quotasOf(ctx, c, id, r.request)
 	if err != nil {
 		return nil, err
 	}
-	defer release()
 	if r.txn == nil {
 		return w.write(ctx, c, command(id))
 	}

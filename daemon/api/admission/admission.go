@@ -48,6 +48,7 @@ type Controller struct {
 	slots           *Semaphore
 	uploads         *Semaphore // bytes of the large requests that have a turn; see upload.go
 	waitingUploads  atomic.Int64
+	delayed         delayed
 	writes          writeAdmission
 	shed            *loadShedding
 	conns           atomic.Int64 // the number of open connections

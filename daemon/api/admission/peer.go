@@ -60,6 +60,7 @@ type Certificate struct {
 type Caller struct {
 	*Peer
 	tokenUser atomic.Pointer[string]
+	endUpload atomic.Pointer[context.CancelFunc] // ends the call's turn to upload, if it has one
 }
 
 // User returns the user of the call's token, or else that of its connection.
@@ -69,6 +70,9 @@ func (c *Caller) User() string {
 	}
 	return c.Peer.Identity.Name
 }
+
+// FairClient returns the name under which the caller waits for its turn.
+func (c *Caller) FairClient() FairClient { return FairClient{User: c.User(), Conn: c.usage} }
 
 // Issuer returns the outside CA that has named the call's user, if any. A token has none.
 func (c *Caller) Issuer() string {

@@ -28,7 +28,7 @@ func (a *Controller) trySlot(from *Caller) *slot {
 
 // awaitSlot waits for the turn of the caller's user.
 func (a *Controller) awaitSlot(ctx context.Context, from *Caller) (*slot, error) {
-	if err := a.slots.Acquire(ctx, FairClient{User: from.User(), Conn: from.usage}, 1); err != nil {
+	if err := a.slots.Acquire(ctx, from.FairClient(), 1); err != nil {
 		return nil, err
 	}
 	return newSlot(from), nil

@@ -27,15 +27,16 @@ const (
 	uploadTurn   = 2 * time.Second
 )
 
-// Receive is [budget.Call.Receive] for the request of a unary call, in its turn.
-func (a *Controller) Receive(ctx context.Context, call *budget.Call, receive func() error) error {
+// Receive is [budget.Call.Receive] for the request of a unary call, in its turn. c need not
+// be identified yet.
+func (a *Controller) Receive(ctx context.Context, c *Caller, call *budget.Call, receive func() error) error {
 	size := call.AwaitSize() - budget.MessagePrefixBytes
 	// A small request needs no turn, and one that is too large will be refused.
 	if size <= streamWindow || size > min(int64(a.LargestRequest()), a.maxMessageBytes.Load()) {
 		return call.Receive(receive)
 	}
 	return call.Receive(func() error { // which also interrupts the wait if a frame has no room
-		received, err := a.awaitUpload(ctx, size)
+		received, err := a.awaitUpload(ctx, c, size)
 		if err != nil {
 			return status.FromContextError(err).Err()
 		}
@@ -45,8 +46,8 @@ func (a *Controller) Receive(ctx context.Context, call *budget.Call, receive fun
 }
 
 // awaitUpload returns the function to call when the request has arrived. The turn lasts until
-// ctx is done.
-func (a *Controller) awaitUpload(ctx context.Context, size int64) (received func(), _ error) {
+// ctx is done, or the caller is delayed.
+func (a *Controller) awaitUpload(ctx context.Context, c *Caller, size int64) (received func(), _ error) {
 	defer a.waitingUploads.Add(-1)
 	if a.waitingUploads.Add(1)*(callBytes+streamWindow) > a.memory.Size(budget.Requests)/3 {
 		return func() {}, nil // the turns need another third
@@ -64,6 +65,7 @@ func (a *Controller) awaitUpload(ctx context.Context, size int64) (received func
 		}
 	}
 	turn, cancel := context.WithTimeout(ctx, a.limits.Load().UploadTurn)
+	c.endUpload.Store(&cancel)
 	context.AfterFunc(turn, func() {
 		cancel()
 		received()

@@ -4,8 +4,8 @@ package limits
 
 import (
 	"context"
-	"iter"
 	"log/slog"
+	"slices"
 	"sort"
 	"sync/atomic"
 	"time"
@@ -29,11 +29,12 @@ const firstCountWait = time.Second
 // counts the prefix after those (quota_count.go), and in between adds the versions that it
 // applies, wherever they were proposed.
 //
-// A put is refused once that sum and the puts in flight at this member reach the quota. So a
-// prefix overshoots by one write, and by what other members have in flight at that moment.
-// Not covered: the value that a put with ignore_value copies counts only once it is applied,
-// a put that has timed out no longer counts as in flight, and until its first count ends, a
-// prefix has only the bytes that were written since the quota's creation or the member's start.
+// A put is refused once that sum has reached the quota. So a prefix overshoots by the puts that
+// members have proposed and not yet applied, which admission.Window bounds. Not covered: the
+// window admits administrators without a limit, it frees the place of a put that has timed out,
+// and it does not weigh the value that ignore_value copies. And until a count ends, a new quota
+// or a member that has started knows only the bytes that were written since, and a member that
+// has installed a checkpoint lacks those in it.
 type Quotas struct {
 	machine *state.Machine
 	log     *slog.Logger
@@ -52,16 +53,13 @@ type quota struct {
 
 // usage is the use of a prefix. It outlives changes of the quota.
 type usage struct {
-	applied  atomic.Int64 // the bytes of the versions that this member has stored
-	offset   atomic.Int64 // the last count, less applied at its moment
-	inFlight atomic.Int64 // the bytes of admitted puts
+	applied atomic.Int64 // the bytes of the versions that this member has stored
+	offset  atomic.Int64 // the last count, less applied at its moment
 
 	created time.Time
 	counted chan struct{} // closed after the first count
 
-	// Only Run uses these.
-	basis     basis     // of the last count
-	notBefore time.Time // of the next one
+	basis basis // of the last count; only Run uses it
 }
 
 // NewQuotas returns an empty set of quotas on a machine's keys.
@@ -101,36 +99,37 @@ func (q *Quotas) Set(quotas []auth.Quota) {
 // Any reports whether a prefix has a quota.
 func (q *Quotas) Any() bool { return len(*q.current.Load()) > 0 }
 
-// Admit fails with etcd's error for a full database if a put is below a prefix that has reached
-// its quota. puts yields each key with the size of its value. Otherwise they are in flight until
-// release is called, which is not nil.
-func (q *Quotas) Admit(ctx context.Context, puts iter.Seq2[[]byte, int]) (release func(), _ error) {
-	set, sizes := *q.current.Load(), map[*quota]int64{}
-	for key, valueBytes := range puts {
-		for one := set.innermost(key); one != nil; one = one.enclosing {
-			sizes[one] += int64(len(key) + valueBytes)
+// Touched are the quotas that the puts of one request count against.
+type Touched []*quota
+
+// Touch appends the quotas of a key.
+func (q *Quotas) Touch(t Touched, key []byte) Touched {
+	for one := q.current.Load().innermost(key); one != nil && !slices.Contains(t, one); one = one.enclosing {
+		t = append(t, one)
+	}
+	return t
+}
+
+// AwaitCounts waits for the first counts of new quotas, briefly.
+func (t Touched) AwaitCounts(ctx context.Context) {
+	for _, one := range t {
+		if one.isCounted() {
+			continue
+		}
+		select {
+		case <-one.counted:
+		case <-time.After(firstCountWait - time.Since(one.created)):
+		case <-ctx.Done():
 		}
 	}
-	for one := range sizes {
-		if err := one.awaitFirstCount(ctx); err != nil {
-			return nil, err
-		}
+}
+
+// Check returns etcd's error for a full database if one of the quotas is reached.
+func (t Touched) Check() error {
+	if slices.ContainsFunc(t, func(one *quota) bool { return one.used() >= one.Bytes }) {
+		return rpctypes.ErrGRPCNoSpace
 	}
-	release = func() {
-		for one, size := range sizes {
-			one.inFlight.Add(-size)
-		}
-	}
-	full := false
-	for one, size := range sizes {
-		others := one.inFlight.Add(size) - size // before used, which grows before a put is released
-		full = full || others+one.used() >= one.Bytes
-	}
-	if full {
-		release()
-		return nil, rpctypes.ErrGRPCNoSpace
-	}
-	return release, nil
+	return nil
 }
 
 // Use returns the use of each quota that has been counted, by prefix.
@@ -174,17 +173,4 @@ func (u *usage) isCounted() bool {
 	default:
 		return false
 	}
-}
-
-func (u *usage) awaitFirstCount(ctx context.Context) error {
-	if u.isCounted() {
-		return nil
-	}
-	select {
-	case <-u.counted:
-	case <-time.After(firstCountWait - time.Since(u.created)):
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
-	return nil
 }

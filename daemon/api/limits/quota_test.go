@@ -68,14 +68,9 @@ func (m *member) store(key string, size int) {
 	m.apply(state.PutCommand(root, &pb.PutRequest{Key: []byte(key), Value: bytes.Repeat([]byte("0123456789"), size)[:size]}))
 }
 
-func (m *member) admit(key string, size int) (release func(), err error) {
-	return m.Admit(m.t.Context(), func(yield func([]byte, int) bool) { yield([]byte(key), size) })
-}
-
 func (m *member) put(key string, size int) error {
-	release, err := m.admit(key, size)
+	err := m.Touch(nil, []byte(key)).Check()
 	if err == nil {
-		defer release()
 		m.store(key, size)
 	}
 	return err
@@ -138,26 +133,6 @@ func TestQuotas_AllEnclosingPrefixesApply(t *testing.T) {
 		if err := m.put(step.key, step.size); isFull(err) != step.full {
 			t.Errorf("%+v: %v", step, err)
 		}
-	}
-}
-
-func TestQuotas_ConcurrentWritersOvershootByLessThanOneWrite(t *testing.T) {
-	const quota, size = 1 << 20, 50_000
-	m := startMember(t, kv.Options{})
-	m.Set([]auth.Quota{{Prefix: "/a/", Bytes: quota}})
-	m.awaitUse(map[string]int64{"/a/": 0})
-	var writers sync.WaitGroup
-	for range 100 {
-		writers.Go(func() {
-			for m.put("/a/k", size-len("/a/k")) == nil {
-			}
-		})
-	}
-	writers.Wait()
-	for m.put("/a/k", size-len("/a/k")) == nil { // no refused write has stayed in flight
-	}
-	if used := m.used()["/a/"]; used < quota || used >= quota+size {
-		t.Errorf("%d bytes with a quota of %d", used, quota)
 	}
 }
 

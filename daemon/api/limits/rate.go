@@ -31,6 +31,12 @@ const (
 	meanSeconds = 10
 )
 
+// Caller is the part of *admission.Caller that a waiting write needs.
+type Caller interface {
+	FairClient() admission.FairClient
+	Delay(role string, bytes int) (end func(), ok bool)
+}
+
 // Rates delays the writes of roles that have a rate. The zero value has none. Its methods may
 // be called concurrently.
 type Rates struct {
@@ -41,10 +47,11 @@ type Rates struct {
 }
 
 // role has a token bucket for writes and one for bytes. Only the write whose turn it is waits
-// for tokens, and it reserves none. So a write that gives up costs the others nothing, and a
+// for tokens, and it reserves none. So a write that gives up has taken none of this role's, and a
 // higher rate applies to those that already wait.
 type role struct {
 	name    string
+	refusal error
 	turn    *admission.Semaphore
 	waiting atomic.Int64 // the writes that wait for the turn, or have it
 	created time.Time
@@ -75,7 +82,7 @@ func (r *Rates) Set(rates []auth.Rate) {
 	for _, limit := range rates {
 		one := old[limit.Role]
 		if one == nil {
-			one = &role{name: limit.Role, turn: admission.NewSemaphore(1, math.MaxInt), created: time.Now()}
+			one = newRole(limit.Role)
 		}
 		one.set(limit)
 		next[limit.Role] = one
@@ -107,9 +114,9 @@ func (r *Rates) roles() map[string]*role {
 func (r *Rates) Any() bool { return len(r.roles()) > 0 }
 
 // Wait returns when each of the roles allows a write of that size, and says how long that took.
-// The users of a role take turns, and so do their connections. Shortly before the deadline of
-// ctx, it fails with ResourceExhausted. The memory of the waiting requests bounds their number.
-func (r *Rates) Wait(ctx context.Context, from admission.FairClient, roles []string, bytes int) (time.Duration, error) {
+// The users of a role take turns, and so do their connections. It fails with
+// ResourceExhausted shortly before the deadline of ctx, or at once if too many writes wait.
+func (r *Rates) Wait(ctx context.Context, from Caller, roles []string, bytes int) (time.Duration, error) {
 	var waited time.Duration
 	limited := r.roles()
 	for _, name := range roles {
@@ -136,6 +143,14 @@ func (r *Rates) Use() (uses []*admin.LimitUse) {
 	return uses
 }
 
+func newRole(name string) *role {
+	return &role{
+		name: name, turn: admission.NewSemaphore(1, math.MaxInt), created: time.Now(), // Delay bounds the waiters
+		refusal: status.Errorf(codes.ResourceExhausted, "cleat: role %q writes faster than its rate allows; "+
+			"nothing was changed: write less, or raise the rate with cleatctl access apply", name),
+	}
+}
+
 // set gives each bucket room for one second.
 func (r *role) set(limit auth.Rate) {
 	r.mu.Lock()
@@ -154,17 +169,20 @@ func (r *role) set(limit auth.Rate) {
 	}
 }
 
-func (r *role) wait(ctx context.Context, from admission.FairClient, bytes int) error {
+func (r *role) wait(ctx context.Context, from Caller, bytes int) error {
+	end, ok := from.Delay(r.name, bytes)
+	if !ok {
+		return r.refusal
+	}
+	defer end()
 	r.waiting.Add(1)
 	defer r.waiting.Add(-1)
 	if deadline, has := ctx.Deadline(); has {
-		refusal := status.Errorf(codes.ResourceExhausted, "cleat: role %q writes faster than its rate allows; "+
-			"nothing was changed: write less, or raise the rate with cleatctl access apply", r.name)
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithDeadlineCause(ctx, deadline.Add(-time.Until(deadline)/spareFraction), refusal)
+		ctx, cancel = context.WithDeadlineCause(ctx, deadline.Add(-time.Until(deadline)/spareFraction), r.refusal)
 		defer cancel()
 	}
-	if err := r.turn.Acquire(ctx, from, 1); err != nil {
+	if err := r.turn.Acquire(ctx, from.FairClient(), 1); err != nil {
 		return err
 	}
 	defer r.turn.Release(1)

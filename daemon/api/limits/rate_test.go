@@ -28,8 +28,14 @@ func newRates(rates ...auth.Rate) *Rates {
 	return r
 }
 
+// testCaller is a user. The writes of "crowded" have no room to wait.
+type testCaller string
+
+func (c testCaller) FairClient() admission.FairClient { return admission.FairClient{User: string(c)} }
+func (c testCaller) Delay(string, int) (func(), bool) { return func() {}, c != "crowded" }
+
 func writeAs(ctx context.Context, r *Rates, user string, bytes int, roles ...string) (time.Duration, error) {
-	return r.Wait(ctx, admission.FairClient{User: user}, roles, bytes)
+	return r.Wait(ctx, testCaller(user), roles, bytes)
 }
 
 // flood writes from many goroutines for a time, each write with a timeout, and counts the results.
@@ -90,6 +96,9 @@ func TestRates_RefuseShortlyBeforeTheDeadline(t *testing.T) {
 		defer cancel()
 		if waited, err := writeAs(ctx, r, "u", 1, "a"); waited != 4500*time.Millisecond || status.Code(err) != codes.ResourceExhausted {
 			t.Errorf("with a deadline: %v, %v", waited, err)
+		}
+		if waited, err := writeAs(ctx, r, "crowded", 1, "a"); waited != 0 || status.Code(err) != codes.ResourceExhausted {
+			t.Errorf("without room to wait: %v, %v", waited, err)
 		}
 		if waited, err := writeAs(ctx, r, "u", 1, "other"); waited != 0 || err != nil {
 			t.Errorf("another role: %v, %v", waited, err)
