@@ -40,26 +40,28 @@ func leaseRevokeOwned(c *cli.Context) error {
 	case c.String("owner") == "":
 		return cmdline.Errorf("--owner is empty: name a user, as cleatctl lease list --long shows it")
 	}
-	return connect.WithConnection(c, output.AdminFormats, connect.Choose, func(ctx context.Context, s *connect.Session) error {
-		owned, err := revokeOwned(ctx, s, true)
-		if err != nil {
-			return activity.Explain("count the leases of a user", err)
+	return connect.WithConnection(c, output.AdminFormats, connect.Choose, confirmAndRevoke)
+}
+
+func confirmAndRevoke(ctx context.Context, s *connect.Session) error {
+	owned, err := revokeOwned(ctx, s, true)
+	if err != nil {
+		return activity.Explain("count the leases of a user", err)
+	}
+	if owned.Leases == 0 {
+		terminal.Note(s.CLI, "user %q has no leases: cleatctl lease list --long shows who has", owned.Owner)
+		return s.Out.Print(output.Result{JSON: owned, Simple: func(*output.Printer) {}})
+	}
+	if !s.CLI.Bool("yes") {
+		if err := terminal.Confirm(s.CLI, "Revoke "+owned.String()); err != nil {
+			return err
 		}
-		if owned.Leases == 0 {
-			terminal.Note(c, "user %q has no leases: cleatctl lease list --long shows who has", owned.Owner)
-			return s.Out.Print(output.Result{JSON: owned, Simple: func(*output.Printer) {}})
-		}
-		if !c.Bool("yes") {
-			if err := terminal.Confirm(c, "Revoke "+owned.String()); err != nil {
-				return err
-			}
-		}
-		owned, err = revokeOwned(ctx, s, false)
-		if err != nil {
-			return activity.Explain("revoke the leases (some may be gone: run the command again for the rest)", err)
-		}
-		return s.Out.Print(output.Result{JSON: owned, Simple: output.OneLine("revoked %s", owned)})
-	})
+	}
+	owned, err = revokeOwned(ctx, s, false)
+	if err != nil {
+		return activity.Explain("revoke the leases (some may be gone: run the command again for the rest)", err)
+	}
+	return s.Out.Print(output.Result{JSON: owned, Simple: output.OneLine("revoked %s", owned)})
 }
 
 func revokeOwned(ctx context.Context, s *connect.Session, dryRun bool) (ownedLeases, error) {
