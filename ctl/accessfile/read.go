@@ -255,7 +255,8 @@ func amount(n *yaml.Node, what string, withUnit func(string) (int64, error)) (in
 	if err != nil {
 		return 0, err
 	}
-	number, err := strconv.ParseInt(strings.ReplaceAll(value, "_", ""), 10, 64)
+	digits := strings.TrimSuffix(value, ".0") // as JSON's encoders write floats; 1.000 stays ambiguous
+	number, err := strconv.ParseInt(strings.ReplaceAll(digits, "_", ""), 10, 64)
 	if errors.Is(err, strconv.ErrRange) {
 		return 0, keyfile.ErrorAt(n.Line, "%.80s is out of range", value)
 	}
@@ -329,7 +330,7 @@ func text(n *yaml.Node, what string) (string, error) {
 	case n.Kind == yaml.SequenceNode, n.Kind == yaml.MappingNode && !isBase64:
 		return "", keyfile.ErrorAt(n.Line, "%s is one value, not a list or mapping", what)
 	case keyfile.IsNull(n):
-		return "", keyfile.ErrorAt(n.Line, "%s is missing or null: quote text that YAML would read so", what)
+		return "", keyfile.ErrorAt(n.Line, "%s is missing or null: write a value, or remove the entry", what)
 	}
 	value, err := keyfile.Text(n)
 	if err != nil || n.Style != 0 {

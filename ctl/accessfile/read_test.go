@@ -58,6 +58,12 @@ func TestRead_GivesTheRangesOfEtcd(t *testing.T) {
 	}
 }
 
+func TestRead_AcceptsAWholeNumberThatWasAFloat(t *testing.T) {
+	if rate := mustRead(t, `{"roles": {"r": {"rate": {"writes": 500.0}}}}`).Roles["r"].Rate; rate.Writes != 500 {
+		t.Errorf("got %v", rate)
+	}
+}
+
 func TestRead_NamesTheLineOfAMistake(t *testing.T) {
 	permission := func(text string) string { return "roles:\n  r:\n    permissions:\n      - " + text }
 	many := func(head, line string) string {
@@ -103,6 +109,7 @@ func TestRead_NamesTheLineOfAMistake(t *testing.T) {
 		{"roles:\n  r:\n    rate: {}", `f:3: a rate needs "writes" or "bytes"`},
 		{"roles:\n  r:\n    rate: {writes: 0}", "f:3: writes must be positive"},
 		{"roles:\n  r:\n    rate: {writes: 5KB}", `f:3: "5KB" is not a whole number`},
+		{"roles:\n  r:\n    rate: {writes: 1.000}", `f:3: "1.000" is not a whole number`},
 		{"quotas:\n  /a/: 2G", `f:2: "2G" may mean two sizes`},
 		{"quotas:\n  /a/: 99999999999999999999", "f:2: 99999999999999999999 is out of range"},
 		{"quotas:\n  /a/*: 1GB", "f:2: a prefix is not a pattern"},
