@@ -54,7 +54,8 @@ func (f *File) Plan(cluster *File, prune bool) (*Plan, error) {
 
 	p := &Plan{Before: cluster, After: after, file: f, prune: prune}
 	if on := after.Enabled(); on != cluster.Enabled() {
-		p.Changes = []Change{{plan.Changed, "authentication", "", []string{strconv.FormatBool(!on)}, []string{strconv.FormatBool(on)}}}
+		from, to := []string{strconv.FormatBool(!on)}, []string{strconv.FormatBool(on)}
+		p.Changes = []Change{{Kind: plan.Changed, Type: "authentication", Removed: from, Added: to}}
 	}
 	p.Changes = slices.Concat(p.Changes,
 		compare("user", cluster.Users, after.Users, slices.Equal, userLines),
@@ -96,7 +97,7 @@ func (p *Plan) Check() error {
 	lacksRoot := p.After.Enabled() && !p.After.IsAdmin(Root)
 	switch {
 	case p.prune && f.Len() == 0:
-		return f.errorAt(1, "the file has no user, role or quota, so --prune would delete all of them: list those that stay")
+		return f.errorAt(1, "the file has no user, role or quota, so --prune would delete all: list those that stay")
 	case lacksRoot && f.origin.rootUser != 0:
 		return f.errorAt(f.origin.rootUser, "the user root needs the role root while authentication is on")
 	case lacksRoot && p.Before.IsAdmin(Root):
@@ -142,18 +143,21 @@ func (p *Plan) Request(from *admin.AccessVersion) *admin.ApplyAccessRequest {
 		wanted, stays := p.After.Roles[name]
 		role := &admin.AccessRole{Name: []byte(name), Delete: !stays}
 		for _, granted := range wanted.Permissions {
-			role.Permissions = append(role.Permissions,
-				&admin.AccessPermission{Type: int32(granted.Allow), Key: []byte(granted.Key), RangeEnd: []byte(granted.End)})
+			role.Permissions = append(role.Permissions, &admin.AccessPermission{
+				Type: int32(granted.Allow), Key: []byte(granted.Key), RangeEnd: []byte(granted.End),
+			})
 		}
 		r.Roles = append(r.Roles, role)
 	}
 	for _, name := range slices.Sorted(maps.Keys(p.After.Roles)) {
 		if rate := p.After.Roles[name].Rate; rate != (Rate{}) {
-			r.Limits.Rates = append(r.Limits.Rates, &admin.RoleRate{Role: []byte(name), Writes: rate.Writes, Bytes: rate.Bytes})
+			r.Limits.Rates = append(r.Limits.Rates,
+				&admin.RoleRate{Role: []byte(name), Writes: rate.Writes, Bytes: rate.Bytes})
 		}
 	}
 	for _, prefix := range slices.Sorted(maps.Keys(p.After.Quotas)) {
-		r.Limits.Quotas = append(r.Limits.Quotas, &admin.PrefixQuota{Prefix: []byte(prefix), Bytes: p.After.Quotas[prefix]})
+		r.Limits.Quotas = append(r.Limits.Quotas,
+			&admin.PrefixQuota{Prefix: []byte(prefix), Bytes: p.After.Quotas[prefix]})
 	}
 	return r
 }
@@ -170,7 +174,9 @@ func differing[V any](before, after map[string]V, equal func(a, b V) bool) []str
 	return names
 }
 
-func compare[V any](kind string, before, after map[string]V, equal func(a, b V) bool, lines func(V) []string) (all []Change) {
+func compare[V any](
+	kind string, before, after map[string]V, equal func(a, b V) bool, lines func(V) []string,
+) (all []Change) {
 	for _, name := range differing(before, after, equal) {
 		c := Change{Kind: plan.Changed, Type: kind, Name: usertext.Printable(name)}
 		old, existed := before[name]

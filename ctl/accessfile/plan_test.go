@@ -18,7 +18,8 @@ func TestPlan_RefusesWithTheLine(t *testing.T) {
 		prune         bool
 		want          string
 	}{
-		{team, "users:\n  a:\n    roles:\n    - shop\n    - shpo", false, `f:5: the role "shpo" of user "a" is neither`},
+		{team, "users:\n  a:\n    roles:\n    - shop\n    - shpo", false,
+			`f:5: the role "shpo" of user "a" is neither`},
 		{team, root + "  a: {roles: [shop]}", true, `f:3: the role "shop" of user "a" is not in the file`},
 		{team, "{}", true, "f:1: the file has no user, role or quota"},
 		{team, "authentication: false\nusers: {}", true, "f:1: the file has no user, role or quota"},

@@ -50,7 +50,8 @@ func (p *parser) document(root *yaml.Node) error {
 	sections := map[string]func(name string, line int, value *yaml.Node) error{
 		"users": p.user, "roles": p.role, "quotas": p.quota,
 	}
-	given, err := fields(root, "an access file", known, encodedNames+"users", encodedNames+"roles", encodedNames+"quotas")
+	given, err := fields(root, "an access file", known,
+		encodedNames+"users", encodedNames+"roles", encodedNames+"quotas")
 	if err != nil {
 		return err
 	}
@@ -99,7 +100,8 @@ func (p *parser) section(section string, encoded bool, n *yaml.Node, read func(s
 		case err != nil:
 			return err
 		case name == "" && kind == "quota":
-			return keyfile.ErrorAt(line, "a quota needs a prefix: the setting quota-backend-bytes limits all keys together")
+			return keyfile.ErrorAt(line,
+				"a quota needs a prefix: the setting quota-backend-bytes limits all keys together")
 		case name == "":
 			return keyfile.ErrorAt(line, "a %s needs a name", kind)
 		case first != 0:
@@ -165,7 +167,8 @@ func (p *parser) role(name string, _ int, n *yaml.Node) error {
 		}
 		keys := [2]string{granted.Key, granted.End}
 		if first := lines[keys]; first != 0 {
-			return keyfile.ErrorAt(item.Line, "duplicate range, first in line %d: keep one; readwrite allows both", first)
+			return keyfile.ErrorAt(item.Line,
+				"duplicate range, first in line %d: keep one; readwrite allows both", first)
 		}
 		role.Permissions, lines[keys] = append(role.Permissions, granted), item.Line
 	}
@@ -232,7 +235,8 @@ func (p *parser) rate(n *yaml.Node) (r Rate, err error) {
 	}
 	if given["writes"] != nil {
 		r.Writes, err = amount(given["writes"], "writes", func(value string) (int64, error) {
-			return 0, fmt.Errorf("%q is not a whole number of writes in a second%s", value, usertext.WithoutSeparators(value))
+			return 0, fmt.Errorf("%q is not a whole number of writes in a second%s",
+				value, usertext.WithoutSeparators(value))
 		})
 	}
 	if given["bytes"] != nil && err == nil {
@@ -286,7 +290,8 @@ func fields(n *yaml.Node, what string, known []string, rare ...string) (map[stri
 		case pair[0].Kind == yaml.ScalarNode && (slices.Contains(known, name) || slices.Contains(rare, name)):
 			given[name] = pair[1]
 		case strings.Contains(lower, "passw") || strings.Contains(lower, "hash"):
-			return nil, keyfile.ErrorAt(line, "an access file has no passwords: remove the field, and use cleatctl user passwd")
+			return nil, keyfile.ErrorAt(line,
+				"an access file has no passwords: remove the field, and use cleatctl user passwd")
 		default:
 			return nil, keyfile.ErrorAt(line, "unknown field %.80q: %s has %s", name, what, describeFields(known))
 		}

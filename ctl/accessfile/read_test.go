@@ -50,7 +50,8 @@ func wantMistake(t *testing.T, text string, err error, want string) {
 func TestRead_GivesTheRangesOfEtcd(t *testing.T) {
 	f := mustRead(t, team)
 	want := Role{[]Permission{{"/shop/", "/shop0", 2}, {"a", "c", 0}, {"k", "", 1}, {"x", "\x00", 0}}, Rate{500, 5e6}}
-	if !f.Roles["shop"].equal(want) || f.Quotas["/shop/"] != 1e9 || !f.Enabled() || !f.IsAdmin(Root) || f.IsAdmin("shop") {
+	if !f.Roles["shop"].equal(want) || f.Quotas["/shop/"] != 1e9 ||
+		!f.Enabled() || !f.IsAdmin(Root) || f.IsAdmin("shop") {
 		t.Errorf("got %+v", f)
 	}
 	if got := string(mustRead(t, string(f.JSON())).YAML()); got != team {
@@ -105,7 +106,8 @@ func TestRead_NamesTheLineOfAMistake(t *testing.T) {
 		{permission(`{allow: read, key: ""}`), "f:4: a key is not empty"},
 		{permission("{allow: read, from: b, to: b}"), `f:4: the range from "b" to "b" has no key`},
 		{permission(`{allow: read, from: b, to: "\0"}`), "f:4: the range from"},
-		{permission("{allow: read, prefix: a}\n      - {allow: write, from: a, to: b}"), "f:5: duplicate range, first in line 4"},
+		{permission("{allow: read, prefix: a}\n      - {allow: write, from: a, to: b}"),
+			"f:5: duplicate range, first in line 4"},
 		{"roles:\n  r:\n    rate: {}", `f:3: a rate needs "writes" or "bytes"`},
 		{"roles:\n  r:\n    rate: {writes: 0}", "f:3: writes must be positive"},
 		{"roles:\n  r:\n    rate: {writes: 5KB}", `f:3: "5KB" is not a whole number`},

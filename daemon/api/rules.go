@@ -58,7 +58,8 @@ func (s *accessServer) applyAccess(ctx context.Context, c call, r *admin.ApplyAc
 	}
 	if format := s.machine.Format(); format < state.AccessFormat {
 		return nil, status.Errorf(codes.Unimplemented, "cleat: applying an access file needs data format %d, "+
-			"and the cluster has %d: upgrade all members; cleatctl status shows their versions", state.AccessFormat, format)
+			"and the cluster has %d: upgrade all members; cleatctl status shows their versions",
+			state.AccessFormat, format)
 	}
 	delta := deltaOf(r)
 	if err := delta.Check(); err != nil {
@@ -78,7 +79,8 @@ func (s *accessServer) applyAccess(ctx context.Context, c call, r *admin.ApplyAc
 
 func accessResponse(c auth.Content) *admin.ReadAccessResponse {
 	r := &admin.ReadAccessResponse{
-		Version: &admin.AccessVersion{AuthRevision: c.Revision, Authentication: c.Enabled}, Limits: new(admin.AccessLimits),
+		Version: &admin.AccessVersion{AuthRevision: c.Revision, Authentication: c.Enabled},
+		Limits:  new(admin.AccessLimits),
 	}
 	for _, u := range c.Users {
 		user := &admin.AccessUser{Name: []byte(u.Name)}
@@ -90,12 +92,14 @@ func accessResponse(c auth.Content) *admin.ReadAccessResponse {
 	for _, stored := range c.Roles {
 		role := &admin.AccessRole{Name: []byte(stored.Name)}
 		for _, p := range stored.Permissions {
-			role.Permissions = append(role.Permissions, &admin.AccessPermission{Type: int32(p.Type), Key: p.Key, RangeEnd: p.End})
+			role.Permissions = append(role.Permissions,
+				&admin.AccessPermission{Type: int32(p.Type), Key: p.Key, RangeEnd: p.End})
 		}
 		r.Roles = append(r.Roles, role)
 	}
 	for _, rate := range c.Limits.Rates {
-		r.Limits.Rates = append(r.Limits.Rates, &admin.RoleRate{Role: []byte(rate.Role), Writes: rate.Writes, Bytes: rate.Bytes})
+		r.Limits.Rates = append(r.Limits.Rates,
+			&admin.RoleRate{Role: []byte(rate.Role), Writes: rate.Writes, Bytes: rate.Bytes})
 	}
 	for _, q := range c.Limits.Quotas {
 		r.Limits.Quotas = append(r.Limits.Quotas, &admin.PrefixQuota{Prefix: []byte(q.Prefix), Bytes: q.Bytes})
@@ -129,7 +133,8 @@ func deltaOf(r *admin.ApplyAccessRequest) auth.Delta {
 		}
 	}
 	for _, rate := range r.Limits.GetRates() {
-		d.Limits.Rates = append(d.Limits.Rates, auth.Rate{Role: string(rate.Role), Writes: rate.Writes, Bytes: rate.Bytes})
+		d.Limits.Rates = append(d.Limits.Rates,
+			auth.Rate{Role: string(rate.Role), Writes: rate.Writes, Bytes: rate.Bytes})
 	}
 	for _, q := range r.Limits.GetQuotas() {
 		d.Limits.Quotas = append(d.Limits.Quotas, auth.Quota{Prefix: string(q.Prefix), Bytes: q.Bytes})

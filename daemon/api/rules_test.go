@@ -80,7 +80,8 @@ func TestApplyAccess_RefusesWithAReason(t *testing.T) {
 	wantStatus(t, "alice applies", err, rpctypes.ErrGRPCPermissionDenied)
 	_, err = client.ApplyAccess(t.Context(), new(admin.ApplyAccessRequest))
 	wantStatus(t, "no version", err, errAccessChanged)
-	err = s.changeAccess(t, &admin.ApplyAccessRequest{Limits: &admin.AccessLimits{Quotas: []*admin.PrefixQuota{{Bytes: -1}}}})
+	invalid := &admin.AccessLimits{Quotas: []*admin.PrefixQuota{{Bytes: -1}}}
+	err = s.changeAccess(t, &admin.ApplyAccessRequest{Limits: invalid})
 	if status.Code(err) != codes.InvalidArgument {
 		t.Errorf("an invalid quota: %v", err)
 	}

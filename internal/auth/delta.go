@@ -33,7 +33,8 @@ func (d Delta) Check() error {
 	}
 	for _, role := range d.Roles {
 		if slices.ContainsFunc(role.Permissions, Permission.Void) || !slices.IsSortedFunc(role.Permissions, byKey) {
-			return fmt.Errorf("%w: the permissions of role %q are not sorted, or one is invalid", ErrManagement, role.Name)
+			return fmt.Errorf("%w: the permissions of role %q are not sorted, or one is invalid",
+				ErrManagement, role.Name)
 		}
 		roles = append(roles, role.Name)
 	}
@@ -108,8 +109,8 @@ func (r *Rules) effective(d Delta) Delta {
 			e.Roles = append(e.Roles, role)
 		}
 	}
-	e.DeletedUsers = slices.DeleteFunc(slices.Clone(d.DeletedUsers), func(name string) bool { return !r.users.Has(name) })
-	e.DeletedRoles = slices.DeleteFunc(slices.Clone(d.DeletedRoles), func(name string) bool { return !r.roles.Has(name) })
+	e.DeletedUsers = r.users.known(d.DeletedUsers)
+	e.DeletedRoles = r.roles.known(d.DeletedRoles)
 	return e
 }
 

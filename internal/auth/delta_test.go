@@ -29,11 +29,11 @@ func TestDelta_RefusedOneHasNoEffect(t *testing.T) {
 		"a nameless user":       {Delta{Users: []User{{}}}, ErrUserEmpty},
 		"a nameless role":       {Delta{DeletedRoles: []string{""}}, ErrRoleEmpty},
 		"an empty key":          {Delta{Roles: []Role{{"r", readKey("")}}}, ErrManagement},
-		"an unknown type":       {Delta{Roles: []Role{{"r", []Permission{{Key: []byte("a"), Type: 3}}}}}, ErrManagement},
+		"an unknown type":       {Delta{Roles: []Role{{"r", []Permission{{[]byte("a"), nil, 3}}}}}, ErrManagement},
 		"unsorted permissions":  {Delta{Roles: []Role{{"r", append(readKey("b"), readKey("a")...)}}}, ErrManagement},
 		"unsorted users":        {Delta{Users: []User{{Name: "b"}, {Name: "a"}}}, ErrManagement},
 		"a role twice":          {Delta{Users: []User{{Name: "b", Roles: []string{"root", "root"}}}}, ErrManagement},
-		"replaced and deleted":  {Delta{Users: []User{{Name: "alice"}}, DeletedUsers: []string{"alice"}}, ErrManagement},
+		"replaced and deleted":  {Delta{Users: []User{{Name: "a"}}, DeletedUsers: []string{"a"}}, ErrManagement},
 	} {
 		c := newTestRules(t)
 		c.must(c.AddRole(c.disk, "root"))
@@ -50,8 +50,11 @@ func TestDelta_KeepsPasswordsAndIsIdempotent(t *testing.T) {
 	before, text := c.Rules, c.text()
 	reader := []string{"reader"}
 	d := Delta{
-		Enabled: true, Roles: []Role{{"reader", readKey("r")}}, DeletedRoles: []string{"writer"}, DeletedUsers: []string{"gone"},
-		Users:  []User{{Name: "alice", Roles: reader}, {Name: "bob", Hash: []byte("ignored")}, {Name: "cert", Roles: reader}},
+		Enabled: true, Roles: []Role{{"reader", readKey("r")}},
+		DeletedRoles: []string{"writer"}, DeletedUsers: []string{"gone"},
+		Users: []User{
+			{Name: "alice", Roles: reader}, {Name: "bob", Hash: []byte("ignored")}, {Name: "cert", Roles: reader},
+		},
 		Limits: Limits{Rates: []Rate{{Role: "reader", Writes: 5}}},
 	}
 	c.must(c.Apply(c.disk, d))

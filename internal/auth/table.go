@@ -4,6 +4,7 @@ package auth
 
 import (
 	"iter"
+	"slices"
 	"strings"
 
 	"github.com/RaduBerinde/btreemap"
@@ -26,6 +27,11 @@ func (t table[V]) clone() table[V] { return table[V]{t.Clone()} }
 func (t table[V]) lookup(name string) (V, bool) {
 	_, v, known := t.Get(name)
 	return v, known
+}
+
+// known returns those of the names that the table has.
+func (t table[V]) known(names []string) []string {
+	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !t.Has(name) })
 }
 
 // all yields the entries, sorted by name.

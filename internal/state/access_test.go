@@ -61,8 +61,8 @@ func TestAccess_RefusedCommandChangesNothing(t *testing.T) {
 
 func TestAccess_IsRefusedAtASecondSite(t *testing.T) {
 	m := newMachine(t)
-	mustApply(t, m, 1,
-		MemberSetCommand(administrator, Member{ID: 1, Name: "one", Format: Format}), FormatCommand(Format), FollowCommand(7))
+	mustApply(t, m, 1, MemberSetCommand(administrator, Member{ID: 1, Name: "one", Format: Format}),
+		FormatCommand(Format), FollowCommand(7))
 	if err := applyNext(t, m, AccessCommand(administrator, 1, false, auth.Delta{})); !errors.Is(err, ErrFollowing) {
 		t.Errorf("got %v", err)
 	}
@@ -90,7 +90,8 @@ func TestAccess_DropsOnlyTheTokensOfDeletedUsers(t *testing.T) {
 	} {
 		m := newAccessMachine(t, Format)
 		digest, index, err := logIn(t, m, "alice", m.Rules().Revision)
-		if err := errors.Join(err, applyNext(t, m, AccessCommand(administrator, m.Rules().Revision, true, tc.delta))); err != nil {
+		change := AccessCommand(administrator, m.Rules().Revision, true, tc.delta)
+		if err := errors.Join(err, applyNext(t, m, change)); err != nil {
 			t.Fatal(err)
 		}
 		if _, valid := m.Tokens().User(digest, index); valid != tc.valid {

@@ -44,7 +44,8 @@ func FormatSize(bytes int64) string {
 		name string
 		size int64
 	}{
-		{"TiB", 1 << 40}, {"TB", 1e12}, {"GiB", 1 << 30}, {"GB", 1e9}, {"MiB", 1 << 20}, {"MB", 1e6}, {"KiB", 1 << 10}, {"KB", 1e3},
+		{"TiB", 1 << 40}, {"TB", 1e12}, {"GiB", 1 << 30}, {"GB", 1e9},
+		{"MiB", 1 << 20}, {"MB", 1e6}, {"KiB", 1 << 10}, {"KB", 1e3},
 	}
 	for _, unit := range units {
 		if bytes%unit.size == 0 && bytes <= 1<<53 { // ParseSize computes in floating point

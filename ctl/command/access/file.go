@@ -84,14 +84,15 @@ func accessExport(c *cli.Context) error {
 	if err := output.CheckExportPath(c, path); err != nil {
 		return err
 	}
-	return connect.WithConnection(c, output.AdminFormats, connect.Choose, func(_ context.Context, s *connect.Session) error {
+	return withConnection(c, func(_ context.Context, s *connect.Session) error {
 		stored, err := readAccess(s)
 		if err != nil {
 			return err
 		}
 		f := accessfile.Of(stored)
 		encode := f.YAML
-		impliesJSON := strings.EqualFold(filepath.Ext(path), ".json") || output.IsStdout(path) && s.Out.Format == output.JSONFormat
+		impliesJSON := strings.EqualFold(filepath.Ext(path), ".json") ||
+			output.IsStdout(path) && s.Out.Format == output.JSONFormat
 		if format == output.JSONFormat || format == "" && impliesJSON {
 			encode = f.JSON
 		}
@@ -100,8 +101,8 @@ func accessExport(c *cli.Context) error {
 		}
 		users, roles, quotas := len(f.Users), len(f.Roles), len(f.Quotas)
 		return s.Out.PrintOutcome(map[string]any{"path": path, "users": users, "roles": roles, "quotas": quotas},
-			"Exported %s, %s and %s to %s",
-			english.Plural(users, "user", ""), english.Plural(roles, "role", ""), english.Plural(quotas, "quota", ""), path)
+			"Exported %s, %s and %s to %s", english.Plural(users, "user", ""),
+			english.Plural(roles, "role", ""), english.Plural(quotas, "quota", ""), path)
 	})
 }
 
@@ -163,8 +164,8 @@ Examples:
   cleatctl access apply access.yaml --prune --dry-run`,
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "prune", Usage: "Delete the users, roles and quotas that the file does not have"},
-			&cli.BoolFlag{Name: "dry-run", Usage: "Only check the file, and show the difference and who would be shut out"},
-			&cli.BoolFlag{Name: "yes", Usage: "Do not ask before pruning most of the access, or shutting out clients or yourself"},
+			&cli.BoolFlag{Name: "dry-run", Usage: "Only show the difference, errors and warnings"},
+			&cli.BoolFlag{Name: "yes", Usage: "Do not ask before pruning most access, or shutting anybody out"},
 		},
 		Action: func(c *cli.Context) error { return withPlan(c, accessApply) },
 	}
@@ -207,7 +208,7 @@ func withPlan(c *cli.Context, call func(*connect.Session, *accessfile.Plan, *adm
 	if err != nil {
 		return err
 	}
-	return connect.WithConnection(c, output.AdminFormats, connect.Choose, func(_ context.Context, s *connect.Session) error {
+	return withConnection(c, func(_ context.Context, s *connect.Session) error {
 		stored, err := readAccess(s)
 		if err != nil {
 			return err
@@ -218,6 +219,11 @@ func withPlan(c *cli.Context, call func(*connect.Session, *accessfile.Plan, *adm
 		}
 		return call(s, p, stored)
 	})
+}
+
+// withConnection sets no deadline, because a question may outlast it. Each request has its own.
+func withConnection(c *cli.Context, call connect.Func) error {
+	return connect.WithConnection(c, output.AdminFormats, connect.Choose, call)
 }
 
 func readAccessFile(c *cli.Context) (*accessfile.File, error) {
@@ -251,7 +257,8 @@ func sendPlan(s *connect.Session, r *admin.ApplyAccessRequest) (revision uint64,
 		return response.GetAuthRevision(), nil
 	case errors.Is(cmdline.EtcdError(err), rpctypes.ErrRequestTooLarge), code == codes.ResourceExhausted:
 		return 0, cmdline.Explained(fmt.Errorf("nothing was changed: the change is one request of %s: %w: "+
-			"apply it in parts, or raise max-request-bytes on all members", terminal.FormatBytes(int64(proto.Size(r))), err))
+			"apply it in parts, or raise max-request-bytes on all members",
+			terminal.FormatBytes(int64(proto.Size(r))), err))
 	case code == codes.Unimplemented:
 		return 0, cmdline.Explained(err)
 	case code == codes.DeadlineExceeded, code == codes.Unavailable:
@@ -269,7 +276,8 @@ func confirmPlan(s *connect.Session, p *accessfile.Plan, caller string) error {
 		risks = append(risks, fmt.Sprintf("deletes %d of %d users, roles and quotas", deleted, p.Before.Len()))
 	}
 	if caller != "" && p.After.Enabled() && !p.After.IsAdmin(caller) {
-		risks = append(risks, fmt.Sprintf("leaves your user %q without the role root, so that you cannot undo it", caller))
+		risks = append(risks,
+			fmt.Sprintf("leaves your user %q without the role root, so that you cannot undo it", caller))
 	}
 	what := "this " + strings.Join(risks, ", and ")
 	switch dryRun := s.CLI.Bool("dry-run"); {
@@ -293,7 +301,8 @@ func noteRemaining(c *cli.Context, p *accessfile.Plan) {
 	var parts []string
 	for i, names := range [][]string{users, roles, quotas} {
 		if len(names) > 0 {
-			parts = append(parts, english.PluralWord(len(names), []string{"user", "role", "quota"}[i], "")+" "+plan.QuoteKeys(names))
+			kind := english.PluralWord(len(names), []string{"user", "role", "quota"}[i], "")
+			parts = append(parts, kind+" "+plan.QuoteKeys(names))
 		}
 	}
 	if len(parts) > 0 {

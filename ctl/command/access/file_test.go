@@ -51,7 +51,8 @@ func startAccessCluster(t *testing.T) accessCluster {
 // run runs a subcommand of access, with a file unless the text is empty.
 func (c accessCluster) run(wantCode int, line, text string) (stdout, stderr string) {
 	c.t.Helper()
-	words := append([]string{"--endpoints", c.Endpoints()[0], "--command-timeout=1m", "access"}, strings.Fields(line)...)
+	words := append(
+		[]string{"--endpoints", c.Endpoints()[0], "--command-timeout=1m"}, strings.Fields("access "+line)...)
 	if text != "" {
 		ctltest.WriteFile(c.t, c.path, text, 0o600)
 		words = append(words, c.path)
@@ -108,7 +109,8 @@ added quota /shop/
 	c.prints("diff --exit-code --prune=false", shopFile, "No changes\n")
 	const deletion = `{"kind":"deleted","type":"user","name":"rogue"}`
 	c.prints("diff -w json", shopFile, deletion+"\n")
-	c.prints("apply --prune -w json", shopFile, `{"added":0,"changed":0,"deleted":1,"changes":[`+deletion+`],"auth_revision":4}`+"\n")
+	c.prints("apply --prune -w json", shopFile,
+		`{"added":0,"changed":0,"deleted":1,"changes":[`+deletion+`],"auth_revision":4}`+"\n")
 }
 
 func TestAccessApply_PruneOfAPartChangesNothing(t *testing.T) {
@@ -116,7 +118,8 @@ func TestAccessApply_PruneOfAPartChangesNothing(t *testing.T) {
 	c.run(cmdline.ExitOK, "apply", shopFile)
 	c.refuses(cmdline.ExitFailed, "apply --prune --yes", "\n", "access.yaml:1: the file is empty")
 	c.refuses(cmdline.ExitFailed, "apply --prune --yes", "users: {other: {}}", "would delete the user root")
-	c.refuses(cmdline.ExitFailed, "apply --prune", "users: {root: {roles: [root]}}", "deletes 3 of 4 users, roles and quotas")
+	c.refuses(cmdline.ExitFailed, "apply --prune", "users: {root: {roles: [root]}}",
+		"deletes 3 of 4 users, roles and quotas")
 	c.refuses(cmdline.ExitFailed, "export --out "+c.path, "", "exists and may have edits")
 	c.prints("export", "", shopFile)
 }
@@ -143,7 +146,8 @@ func TestAccessApply_NewUserHasNoPasswordAndKeepsALaterOne(t *testing.T) {
 
 // oddTexts are names and keys that YAML or JSON might read as something else.
 var oddTexts = []string{
-	"a", "b", "/app/", "no", "null", "~", "1.0", "a,b", "a: b", "x:y", " a", "#", "*", "/a/*", "<<", "“q”", `"`, "'", "é", "base64",
+	"a", "b", "/app/", "no", "null", "~", "1.0", "a,b", "a: b", "x:y", " a", "#", "*", "/a/*", "<<",
+	"“q”", `"`, "'", "é", "base64",
 	"two\nlines", "\x00", "\xff", "a\xff\xff", "\ufeff", "\u2028", `\/`, strings.Repeat("long", 300),
 }
 
@@ -157,7 +161,8 @@ func randomAccess(random *rand.Rand) *accessfile.File {
 	}
 	for range random.IntN(12) {
 		role := accessfile.Role{Rate: accessfile.Rate{Writes: random.Int64N(2), Bytes: random.Int64N(2) * size()}}
-		for _, key := range slices.Compact(slices.Sorted(slices.Values([]string{text(), text(), text()})))[random.IntN(2):] {
+		keys := slices.Sorted(slices.Values([]string{text(), text(), text()}))
+		for _, key := range slices.Compact(keys)[random.IntN(2):] {
 			end := []string{"", "\x00", clientv3.GetPrefixRangeEnd(key), key + text()}[random.IntN(4)]
 			allow := authpb.Permission_Type(random.IntN(3))
 			role.Permissions = append(role.Permissions, accessfile.Permission{Key: key, End: end, Allow: allow})
@@ -165,7 +170,8 @@ func randomAccess(random *rand.Rand) *accessfile.File {
 		f.Roles[text()] = role
 	}
 	for range random.IntN(12) {
-		f.Users[text()] = slices.DeleteFunc(slices.Sorted(maps.Keys(f.Roles)), func(string) bool { return random.IntN(3) > 0 })
+		roles := slices.Sorted(maps.Keys(f.Roles))
+		f.Users[text()] = slices.DeleteFunc(roles, func(string) bool { return random.IntN(3) > 0 })
 		f.Quotas[text()] = size()
 	}
 	f.Users["root"] = []string{"root"}

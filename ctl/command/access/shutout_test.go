@@ -126,7 +126,8 @@ func TestAccessApply_NamesTheClientsThatItShutsOut(t *testing.T) {
 	}{
 		{false, "--yes", "authentication: true", []string{`"idle" has no permission`, `"stranger" does not exist`}},
 		{false, "--yes", "roles: {app: {}}", nil},
-		{true, "--yes", "roles: {app: {}}", []string{`10.0.0.2, uid 33 on one will be shut out: their user "app" has no`}},
+		{true, "--yes", "roles: {app: {}}",
+			[]string{`10.0.0.2, uid 33 on one will be shut out: their user "app" has no`}},
 		{true, "--yes", "roles: {app: {permissions: [{allow: read, key: other}]}}", nil},
 		{true, "--prune", "users: {root: {roles: [root]}}", []string{`their user "app" is deleted`}},
 	} {
