@@ -3099,6 +3099,9 @@ type StatusResponse struct {
 	// joins_by_itself is set with waiting if the machine may become a member at any
 	// moment, without a command: by a token in its settings, a rejoin or a repair.
 	JoinsByItself bool `protobuf:"varint,44,opt,name=joins_by_itself,json=joinsByItself,proto3" json:"joins_by_itself,omitempty"`
+	// limits are the quotas, the rates, and the leases of users that are near their share.
+	// A user without the role root gets only those that concern it.
+	Limits        []*LimitUse `protobuf:"bytes,45,rep,name=limits,proto3" json:"limits,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3390,6 +3393,13 @@ func (x *StatusResponse) GetJoinsByItself() bool {
 		return x.JoinsByItself
 	}
 	return false
+}
+
+func (x *StatusResponse) GetLimits() []*LimitUse {
+	if x != nil {
+		return x.Limits
+	}
+	return nil
 }
 
 // DataFormat tells whether a downgrade is still possible. The cluster upgrades its format
@@ -7650,7 +7660,7 @@ var File_admin_proto protoreflect.FileDescriptor
 
 const file_admin_proto_rawDesc = "" +
 	"\n" +
-	"\vadmin.proto\x12\x0ecleat.admin.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x11maintenance.proto\"\x84\x01\n" +
+	"\vadmin.proto\x12\x0ecleat.admin.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\flimits.proto\x1a\x11maintenance.proto\"\x84\x01\n" +
 	"\x17IssueCertificateRequest\x12\x10\n" +
 	"\x03csr\x18\x01 \x01(\fR\x03csr\x12\x18\n" +
 	"\aprofile\x18\x02 \x01(\tR\aprofile\x12\x1f\n" +
@@ -7860,7 +7870,7 @@ const file_admin_proto_rawDesc = "" +
 	"\alearner\x18\x05 \x01(\bR\alearner\"C\n" +
 	"\rStatusRequest\x12\x18\n" +
 	"\amembers\x18\x01 \x01(\bR\amembers\x12\x18\n" +
-	"\ametrics\x18\x02 \x03(\tR\ametrics\"\xd2\f\n" +
+	"\ametrics\x18\x02 \x03(\tR\ametrics\"\x84\r\n" +
 	"\x0eStatusResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x1d\n" +
 	"\n" +
@@ -7905,7 +7915,8 @@ const file_admin_proto_rawDesc = "" +
 	"\x04turn\x18) \x01(\v2\x14.cleat.admin.v1.TurnR\x04turn\x12\x16\n" +
 	"\x06voters\x18* \x01(\x03R\x06voters\x120\n" +
 	"\awaiting\x18+ \x01(\v2\x16.cleat.admin.v1.NoticeR\awaiting\x12&\n" +
-	"\x0fjoins_by_itself\x18, \x01(\bR\rjoinsByItself\"|\n" +
+	"\x0fjoins_by_itself\x18, \x01(\bR\rjoinsByItself\x120\n" +
+	"\x06limits\x18- \x03(\v2\x18.cleat.admin.v1.LimitUseR\x06limits\"|\n" +
 	"\n" +
 	"DataFormat\x12\x18\n" +
 	"\acurrent\x18\x01 \x01(\rR\acurrent\x12\x12\n" +
@@ -8409,7 +8420,8 @@ var file_admin_proto_goTypes = []any{
 	(*LocateResponse)(nil),            // 110: cleat.admin.v1.LocateResponse
 	(*timestamppb.Timestamp)(nil),     // 111: google.protobuf.Timestamp
 	(*Turn)(nil),                      // 112: cleat.admin.v1.Turn
-	(*durationpb.Duration)(nil),       // 113: google.protobuf.Duration
+	(*LimitUse)(nil),                  // 113: cleat.admin.v1.LimitUse
+	(*durationpb.Duration)(nil),       // 114: google.protobuf.Duration
 }
 var file_admin_proto_depIdxs = []int32{
 	111, // 0: cleat.admin.v1.IssueCertificateResponse.not_after:type_name -> google.protobuf.Timestamp
@@ -8457,134 +8469,135 @@ var file_admin_proto_depIdxs = []int32{
 	61,  // 42: cleat.admin.v1.StatusResponse.agent:type_name -> cleat.admin.v1.Agent
 	112, // 43: cleat.admin.v1.StatusResponse.turn:type_name -> cleat.admin.v1.Turn
 	53,  // 44: cleat.admin.v1.StatusResponse.waiting:type_name -> cleat.admin.v1.Notice
-	50,  // 45: cleat.admin.v1.DataFormat.older_members:type_name -> cleat.admin.v1.OlderMember
-	52,  // 46: cleat.admin.v1.ClientTLS.issuers:type_name -> cleat.admin.v1.CertificateIssuer
-	113, // 47: cleat.admin.v1.BackupSchedule.every:type_name -> google.protobuf.Duration
-	111, // 48: cleat.admin.v1.BackupSchedule.newest:type_name -> google.protobuf.Timestamp
-	56,  // 49: cleat.admin.v1.BackupSchedule.continuous:type_name -> cleat.admin.v1.ContinuousBackup
-	55,  // 50: cleat.admin.v1.BackupSchedule.foreign_writers:type_name -> cleat.admin.v1.OtherHistory
-	111, // 51: cleat.admin.v1.OtherHistory.last_time:type_name -> google.protobuf.Timestamp
-	113, // 52: cleat.admin.v1.ContinuousBackup.every:type_name -> google.protobuf.Duration
-	113, // 53: cleat.admin.v1.ContinuousBackup.exposure:type_name -> google.protobuf.Duration
-	113, // 54: cleat.admin.v1.ContinuousBackup.keep:type_name -> google.protobuf.Duration
-	62,  // 55: cleat.admin.v1.Agent.access:type_name -> cleat.admin.v1.AgentAccess
-	63,  // 56: cleat.admin.v1.Agent.users:type_name -> cleat.admin.v1.AgentUser
-	69,  // 57: cleat.admin.v1.AgentUser.certificate:type_name -> cleat.admin.v1.Certificate
-	48,  // 58: cleat.admin.v1.MemberStatus.status:type_name -> cleat.admin.v1.StatusResponse
-	113, // 59: cleat.admin.v1.MemberStatus.ahead:type_name -> google.protobuf.Duration
-	113, // 60: cleat.admin.v1.MemberStatus.round_trip:type_name -> google.protobuf.Duration
-	66,  // 61: cleat.admin.v1.MemberStatus.corrupt:type_name -> cleat.admin.v1.CorruptMember
-	111, // 62: cleat.admin.v1.Certificate.not_after:type_name -> google.protobuf.Timestamp
-	111, // 63: cleat.admin.v1.Certificate.not_before:type_name -> google.protobuf.Timestamp
-	71,  // 64: cleat.admin.v1.Raft.lag_report:type_name -> cleat.admin.v1.LagReport
-	72,  // 65: cleat.admin.v1.LagReport.members:type_name -> cleat.admin.v1.Lag
-	113, // 66: cleat.admin.v1.Database.source_lag:type_name -> google.protobuf.Duration
-	77,  // 67: cleat.admin.v1.ListCertificatesResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
-	111, // 68: cleat.admin.v1.IssuedCertificate.not_before:type_name -> google.protobuf.Timestamp
-	111, // 69: cleat.admin.v1.IssuedCertificate.not_after:type_name -> google.protobuf.Timestamp
-	78,  // 70: cleat.admin.v1.IssuedCertificate.revoked:type_name -> cleat.admin.v1.Revocation
-	111, // 71: cleat.admin.v1.Revocation.time:type_name -> google.protobuf.Timestamp
-	77,  // 72: cleat.admin.v1.RevokeCertificateResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
-	111, // 73: cleat.admin.v1.AuditRequest.since:type_name -> google.protobuf.Timestamp
-	85,  // 74: cleat.admin.v1.AuditResponse.events:type_name -> cleat.admin.v1.AuditEvent
-	111, // 75: cleat.admin.v1.AuditEvent.time:type_name -> google.protobuf.Timestamp
-	111, // 76: cleat.admin.v1.AuditEvent.not_after:type_name -> google.protobuf.Timestamp
-	101, // 77: cleat.admin.v1.IdentifyRequest.caller:type_name -> cleat.admin.v1.Incarnation
-	101, // 78: cleat.admin.v1.IdentifyRequest.called:type_name -> cleat.admin.v1.Incarnation
-	101, // 79: cleat.admin.v1.IdentifyResponse.called:type_name -> cleat.admin.v1.Incarnation
-	101, // 80: cleat.admin.v1.IdentifyResponse.caller:type_name -> cleat.admin.v1.Incarnation
-	111, // 81: cleat.admin.v1.RefusedIncarnation.time:type_name -> google.protobuf.Timestamp
-	111, // 82: cleat.admin.v1.Moment.time:type_name -> google.protobuf.Timestamp
-	108, // 83: cleat.admin.v1.ChangesResponse.changes:type_name -> cleat.admin.v1.Change
-	105, // 84: cleat.admin.v1.ChangesResponse.oldest:type_name -> cleat.admin.v1.Moment
-	105, // 85: cleat.admin.v1.ChangesResponse.newest:type_name -> cleat.admin.v1.Moment
-	105, // 86: cleat.admin.v1.Change.at:type_name -> cleat.admin.v1.Moment
-	111, // 87: cleat.admin.v1.LocateRequest.time:type_name -> google.protobuf.Timestamp
-	105, // 88: cleat.admin.v1.LocateResponse.at:type_name -> cleat.admin.v1.Moment
-	105, // 89: cleat.admin.v1.LocateResponse.oldest:type_name -> cleat.admin.v1.Moment
-	105, // 90: cleat.admin.v1.LocateResponse.newest:type_name -> cleat.admin.v1.Moment
-	105, // 91: cleat.admin.v1.LocateResponse.timed:type_name -> cleat.admin.v1.Moment
-	0,   // 92: cleat.admin.v1.Admin.IssueCertificate:input_type -> cleat.admin.v1.IssueCertificateRequest
-	47,  // 93: cleat.admin.v1.Admin.Status:input_type -> cleat.admin.v1.StatusRequest
-	2,   // 94: cleat.admin.v1.Admin.Invite:input_type -> cleat.admin.v1.InviteRequest
-	4,   // 95: cleat.admin.v1.Admin.CreateToken:input_type -> cleat.admin.v1.CreateTokenRequest
-	6,   // 96: cleat.admin.v1.Admin.CreateStepToken:input_type -> cleat.admin.v1.CreateStepTokenRequest
-	9,   // 97: cleat.admin.v1.Admin.ListTokens:input_type -> cleat.admin.v1.ListTokensRequest
-	11,  // 98: cleat.admin.v1.Admin.RevokeToken:input_type -> cleat.admin.v1.RevokeTokenRequest
-	13,  // 99: cleat.admin.v1.Admin.Init:input_type -> cleat.admin.v1.InitRequest
-	15,  // 100: cleat.admin.v1.Admin.Join:input_type -> cleat.admin.v1.JoinRequest
-	23,  // 101: cleat.admin.v1.Admin.Recover:input_type -> cleat.admin.v1.RecoverRequest
-	58,  // 102: cleat.admin.v1.Admin.DeleteKept:input_type -> cleat.admin.v1.DeleteKeptRequest
-	25,  // 103: cleat.admin.v1.Admin.Reload:input_type -> cleat.admin.v1.ReloadRequest
-	28,  // 104: cleat.admin.v1.Admin.CAStatus:input_type -> cleat.admin.v1.CAStatusRequest
-	34,  // 105: cleat.admin.v1.Admin.RotateCA:input_type -> cleat.admin.v1.RotateCARequest
-	35,  // 106: cleat.admin.v1.Admin.RequestCA:input_type -> cleat.admin.v1.RequestCARequest
-	37,  // 107: cleat.admin.v1.Admin.ImportCA:input_type -> cleat.admin.v1.ImportCARequest
-	75,  // 108: cleat.admin.v1.Admin.ListCertificates:input_type -> cleat.admin.v1.ListCertificatesRequest
-	79,  // 109: cleat.admin.v1.Admin.RevokeCertificate:input_type -> cleat.admin.v1.RevokeCertificateRequest
-	81,  // 110: cleat.admin.v1.Admin.RevocationList:input_type -> cleat.admin.v1.RevocationListRequest
-	83,  // 111: cleat.admin.v1.Admin.Audit:input_type -> cleat.admin.v1.AuditRequest
-	87,  // 112: cleat.admin.v1.Admin.LockCA:input_type -> cleat.admin.v1.LockCARequest
-	89,  // 113: cleat.admin.v1.Admin.UnlockCA:input_type -> cleat.admin.v1.UnlockCARequest
-	91,  // 114: cleat.admin.v1.Admin.RotateClusterKey:input_type -> cleat.admin.v1.RotateClusterKeyRequest
-	93,  // 115: cleat.admin.v1.Admin.ExportClusterKey:input_type -> cleat.admin.v1.ExportClusterKeyRequest
-	95,  // 116: cleat.admin.v1.Admin.ConfirmExport:input_type -> cleat.admin.v1.ConfirmExportRequest
-	97,  // 117: cleat.admin.v1.Admin.RemovePlainKey:input_type -> cleat.admin.v1.RemovePlainKeyRequest
-	17,  // 118: cleat.admin.v1.Admin.LogInAgent:input_type -> cleat.admin.v1.LogInAgentRequest
-	19,  // 119: cleat.admin.v1.Admin.RemoveAgentAccess:input_type -> cleat.admin.v1.RemoveAgentAccessRequest
-	21,  // 120: cleat.admin.v1.Admin.LogOutAgent:input_type -> cleat.admin.v1.LogOutAgentRequest
-	38,  // 121: cleat.admin.v1.Entry.Discover:input_type -> cleat.admin.v1.DiscoverRequest
-	40,  // 122: cleat.admin.v1.Entry.Admit:input_type -> cleat.admin.v1.AdmitRequest
-	42,  // 123: cleat.admin.v1.Peer.Arrive:input_type -> cleat.admin.v1.ArriveRequest
-	44,  // 124: cleat.admin.v1.Peer.Dismiss:input_type -> cleat.admin.v1.DismissRequest
-	47,  // 125: cleat.admin.v1.Peer.Status:input_type -> cleat.admin.v1.StatusRequest
-	99,  // 126: cleat.admin.v1.Peer.ClusterKey:input_type -> cleat.admin.v1.ClusterKeyRequest
-	102, // 127: cleat.admin.v1.Peer.Identify:input_type -> cleat.admin.v1.IdentifyRequest
-	106, // 128: cleat.admin.v1.History.Changes:input_type -> cleat.admin.v1.ChangesRequest
-	109, // 129: cleat.admin.v1.History.Locate:input_type -> cleat.admin.v1.LocateRequest
-	1,   // 130: cleat.admin.v1.Admin.IssueCertificate:output_type -> cleat.admin.v1.IssueCertificateResponse
-	48,  // 131: cleat.admin.v1.Admin.Status:output_type -> cleat.admin.v1.StatusResponse
-	3,   // 132: cleat.admin.v1.Admin.Invite:output_type -> cleat.admin.v1.InviteResponse
-	5,   // 133: cleat.admin.v1.Admin.CreateToken:output_type -> cleat.admin.v1.CreateTokenResponse
-	7,   // 134: cleat.admin.v1.Admin.CreateStepToken:output_type -> cleat.admin.v1.CreateStepTokenResponse
-	10,  // 135: cleat.admin.v1.Admin.ListTokens:output_type -> cleat.admin.v1.ListTokensResponse
-	12,  // 136: cleat.admin.v1.Admin.RevokeToken:output_type -> cleat.admin.v1.RevokeTokenResponse
-	14,  // 137: cleat.admin.v1.Admin.Init:output_type -> cleat.admin.v1.InitResponse
-	16,  // 138: cleat.admin.v1.Admin.Join:output_type -> cleat.admin.v1.JoinResponse
-	24,  // 139: cleat.admin.v1.Admin.Recover:output_type -> cleat.admin.v1.RecoverResponse
-	59,  // 140: cleat.admin.v1.Admin.DeleteKept:output_type -> cleat.admin.v1.DeleteKeptResponse
-	26,  // 141: cleat.admin.v1.Admin.Reload:output_type -> cleat.admin.v1.ReloadResponse
-	29,  // 142: cleat.admin.v1.Admin.CAStatus:output_type -> cleat.admin.v1.CAStatusResponse
-	29,  // 143: cleat.admin.v1.Admin.RotateCA:output_type -> cleat.admin.v1.CAStatusResponse
-	36,  // 144: cleat.admin.v1.Admin.RequestCA:output_type -> cleat.admin.v1.RequestCAResponse
-	29,  // 145: cleat.admin.v1.Admin.ImportCA:output_type -> cleat.admin.v1.CAStatusResponse
-	76,  // 146: cleat.admin.v1.Admin.ListCertificates:output_type -> cleat.admin.v1.ListCertificatesResponse
-	80,  // 147: cleat.admin.v1.Admin.RevokeCertificate:output_type -> cleat.admin.v1.RevokeCertificateResponse
-	82,  // 148: cleat.admin.v1.Admin.RevocationList:output_type -> cleat.admin.v1.RevocationListResponse
-	84,  // 149: cleat.admin.v1.Admin.Audit:output_type -> cleat.admin.v1.AuditResponse
-	88,  // 150: cleat.admin.v1.Admin.LockCA:output_type -> cleat.admin.v1.LockCAResponse
-	90,  // 151: cleat.admin.v1.Admin.UnlockCA:output_type -> cleat.admin.v1.UnlockCAResponse
-	92,  // 152: cleat.admin.v1.Admin.RotateClusterKey:output_type -> cleat.admin.v1.RotateClusterKeyResponse
-	94,  // 153: cleat.admin.v1.Admin.ExportClusterKey:output_type -> cleat.admin.v1.ExportClusterKeyResponse
-	96,  // 154: cleat.admin.v1.Admin.ConfirmExport:output_type -> cleat.admin.v1.ConfirmExportResponse
-	98,  // 155: cleat.admin.v1.Admin.RemovePlainKey:output_type -> cleat.admin.v1.RemovePlainKeyResponse
-	18,  // 156: cleat.admin.v1.Admin.LogInAgent:output_type -> cleat.admin.v1.LogInAgentResponse
-	20,  // 157: cleat.admin.v1.Admin.RemoveAgentAccess:output_type -> cleat.admin.v1.RemoveAgentAccessResponse
-	22,  // 158: cleat.admin.v1.Admin.LogOutAgent:output_type -> cleat.admin.v1.LogOutAgentResponse
-	39,  // 159: cleat.admin.v1.Entry.Discover:output_type -> cleat.admin.v1.DiscoverResponse
-	41,  // 160: cleat.admin.v1.Entry.Admit:output_type -> cleat.admin.v1.AdmitResponse
-	43,  // 161: cleat.admin.v1.Peer.Arrive:output_type -> cleat.admin.v1.ArriveResponse
-	45,  // 162: cleat.admin.v1.Peer.Dismiss:output_type -> cleat.admin.v1.DismissResponse
-	48,  // 163: cleat.admin.v1.Peer.Status:output_type -> cleat.admin.v1.StatusResponse
-	100, // 164: cleat.admin.v1.Peer.ClusterKey:output_type -> cleat.admin.v1.ClusterKeyResponse
-	103, // 165: cleat.admin.v1.Peer.Identify:output_type -> cleat.admin.v1.IdentifyResponse
-	107, // 166: cleat.admin.v1.History.Changes:output_type -> cleat.admin.v1.ChangesResponse
-	110, // 167: cleat.admin.v1.History.Locate:output_type -> cleat.admin.v1.LocateResponse
-	130, // [130:168] is the sub-list for method output_type
-	92,  // [92:130] is the sub-list for method input_type
-	92,  // [92:92] is the sub-list for extension type_name
-	92,  // [92:92] is the sub-list for extension extendee
-	0,   // [0:92] is the sub-list for field type_name
+	113, // 45: cleat.admin.v1.StatusResponse.limits:type_name -> cleat.admin.v1.LimitUse
+	50,  // 46: cleat.admin.v1.DataFormat.older_members:type_name -> cleat.admin.v1.OlderMember
+	52,  // 47: cleat.admin.v1.ClientTLS.issuers:type_name -> cleat.admin.v1.CertificateIssuer
+	114, // 48: cleat.admin.v1.BackupSchedule.every:type_name -> google.protobuf.Duration
+	111, // 49: cleat.admin.v1.BackupSchedule.newest:type_name -> google.protobuf.Timestamp
+	56,  // 50: cleat.admin.v1.BackupSchedule.continuous:type_name -> cleat.admin.v1.ContinuousBackup
+	55,  // 51: cleat.admin.v1.BackupSchedule.foreign_writers:type_name -> cleat.admin.v1.OtherHistory
+	111, // 52: cleat.admin.v1.OtherHistory.last_time:type_name -> google.protobuf.Timestamp
+	114, // 53: cleat.admin.v1.ContinuousBackup.every:type_name -> google.protobuf.Duration
+	114, // 54: cleat.admin.v1.ContinuousBackup.exposure:type_name -> google.protobuf.Duration
+	114, // 55: cleat.admin.v1.ContinuousBackup.keep:type_name -> google.protobuf.Duration
+	62,  // 56: cleat.admin.v1.Agent.access:type_name -> cleat.admin.v1.AgentAccess
+	63,  // 57: cleat.admin.v1.Agent.users:type_name -> cleat.admin.v1.AgentUser
+	69,  // 58: cleat.admin.v1.AgentUser.certificate:type_name -> cleat.admin.v1.Certificate
+	48,  // 59: cleat.admin.v1.MemberStatus.status:type_name -> cleat.admin.v1.StatusResponse
+	114, // 60: cleat.admin.v1.MemberStatus.ahead:type_name -> google.protobuf.Duration
+	114, // 61: cleat.admin.v1.MemberStatus.round_trip:type_name -> google.protobuf.Duration
+	66,  // 62: cleat.admin.v1.MemberStatus.corrupt:type_name -> cleat.admin.v1.CorruptMember
+	111, // 63: cleat.admin.v1.Certificate.not_after:type_name -> google.protobuf.Timestamp
+	111, // 64: cleat.admin.v1.Certificate.not_before:type_name -> google.protobuf.Timestamp
+	71,  // 65: cleat.admin.v1.Raft.lag_report:type_name -> cleat.admin.v1.LagReport
+	72,  // 66: cleat.admin.v1.LagReport.members:type_name -> cleat.admin.v1.Lag
+	114, // 67: cleat.admin.v1.Database.source_lag:type_name -> google.protobuf.Duration
+	77,  // 68: cleat.admin.v1.ListCertificatesResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
+	111, // 69: cleat.admin.v1.IssuedCertificate.not_before:type_name -> google.protobuf.Timestamp
+	111, // 70: cleat.admin.v1.IssuedCertificate.not_after:type_name -> google.protobuf.Timestamp
+	78,  // 71: cleat.admin.v1.IssuedCertificate.revoked:type_name -> cleat.admin.v1.Revocation
+	111, // 72: cleat.admin.v1.Revocation.time:type_name -> google.protobuf.Timestamp
+	77,  // 73: cleat.admin.v1.RevokeCertificateResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
+	111, // 74: cleat.admin.v1.AuditRequest.since:type_name -> google.protobuf.Timestamp
+	85,  // 75: cleat.admin.v1.AuditResponse.events:type_name -> cleat.admin.v1.AuditEvent
+	111, // 76: cleat.admin.v1.AuditEvent.time:type_name -> google.protobuf.Timestamp
+	111, // 77: cleat.admin.v1.AuditEvent.not_after:type_name -> google.protobuf.Timestamp
+	101, // 78: cleat.admin.v1.IdentifyRequest.caller:type_name -> cleat.admin.v1.Incarnation
+	101, // 79: cleat.admin.v1.IdentifyRequest.called:type_name -> cleat.admin.v1.Incarnation
+	101, // 80: cleat.admin.v1.IdentifyResponse.called:type_name -> cleat.admin.v1.Incarnation
+	101, // 81: cleat.admin.v1.IdentifyResponse.caller:type_name -> cleat.admin.v1.Incarnation
+	111, // 82: cleat.admin.v1.RefusedIncarnation.time:type_name -> google.protobuf.Timestamp
+	111, // 83: cleat.admin.v1.Moment.time:type_name -> google.protobuf.Timestamp
+	108, // 84: cleat.admin.v1.ChangesResponse.changes:type_name -> cleat.admin.v1.Change
+	105, // 85: cleat.admin.v1.ChangesResponse.oldest:type_name -> cleat.admin.v1.Moment
+	105, // 86: cleat.admin.v1.ChangesResponse.newest:type_name -> cleat.admin.v1.Moment
+	105, // 87: cleat.admin.v1.Change.at:type_name -> cleat.admin.v1.Moment
+	111, // 88: cleat.admin.v1.LocateRequest.time:type_name -> google.protobuf.Timestamp
+	105, // 89: cleat.admin.v1.LocateResponse.at:type_name -> cleat.admin.v1.Moment
+	105, // 90: cleat.admin.v1.LocateResponse.oldest:type_name -> cleat.admin.v1.Moment
+	105, // 91: cleat.admin.v1.LocateResponse.newest:type_name -> cleat.admin.v1.Moment
+	105, // 92: cleat.admin.v1.LocateResponse.timed:type_name -> cleat.admin.v1.Moment
+	0,   // 93: cleat.admin.v1.Admin.IssueCertificate:input_type -> cleat.admin.v1.IssueCertificateRequest
+	47,  // 94: cleat.admin.v1.Admin.Status:input_type -> cleat.admin.v1.StatusRequest
+	2,   // 95: cleat.admin.v1.Admin.Invite:input_type -> cleat.admin.v1.InviteRequest
+	4,   // 96: cleat.admin.v1.Admin.CreateToken:input_type -> cleat.admin.v1.CreateTokenRequest
+	6,   // 97: cleat.admin.v1.Admin.CreateStepToken:input_type -> cleat.admin.v1.CreateStepTokenRequest
+	9,   // 98: cleat.admin.v1.Admin.ListTokens:input_type -> cleat.admin.v1.ListTokensRequest
+	11,  // 99: cleat.admin.v1.Admin.RevokeToken:input_type -> cleat.admin.v1.RevokeTokenRequest
+	13,  // 100: cleat.admin.v1.Admin.Init:input_type -> cleat.admin.v1.InitRequest
+	15,  // 101: cleat.admin.v1.Admin.Join:input_type -> cleat.admin.v1.JoinRequest
+	23,  // 102: cleat.admin.v1.Admin.Recover:input_type -> cleat.admin.v1.RecoverRequest
+	58,  // 103: cleat.admin.v1.Admin.DeleteKept:input_type -> cleat.admin.v1.DeleteKeptRequest
+	25,  // 104: cleat.admin.v1.Admin.Reload:input_type -> cleat.admin.v1.ReloadRequest
+	28,  // 105: cleat.admin.v1.Admin.CAStatus:input_type -> cleat.admin.v1.CAStatusRequest
+	34,  // 106: cleat.admin.v1.Admin.RotateCA:input_type -> cleat.admin.v1.RotateCARequest
+	35,  // 107: cleat.admin.v1.Admin.RequestCA:input_type -> cleat.admin.v1.RequestCARequest
+	37,  // 108: cleat.admin.v1.Admin.ImportCA:input_type -> cleat.admin.v1.ImportCARequest
+	75,  // 109: cleat.admin.v1.Admin.ListCertificates:input_type -> cleat.admin.v1.ListCertificatesRequest
+	79,  // 110: cleat.admin.v1.Admin.RevokeCertificate:input_type -> cleat.admin.v1.RevokeCertificateRequest
+	81,  // 111: cleat.admin.v1.Admin.RevocationList:input_type -> cleat.admin.v1.RevocationListRequest
+	83,  // 112: cleat.admin.v1.Admin.Audit:input_type -> cleat.admin.v1.AuditRequest
+	87,  // 113: cleat.admin.v1.Admin.LockCA:input_type -> cleat.admin.v1.LockCARequest
+	89,  // 114: cleat.admin.v1.Admin.UnlockCA:input_type -> cleat.admin.v1.UnlockCARequest
+	91,  // 115: cleat.admin.v1.Admin.RotateClusterKey:input_type -> cleat.admin.v1.RotateClusterKeyRequest
+	93,  // 116: cleat.admin.v1.Admin.ExportClusterKey:input_type -> cleat.admin.v1.ExportClusterKeyRequest
+	95,  // 117: cleat.admin.v1.Admin.ConfirmExport:input_type -> cleat.admin.v1.ConfirmExportRequest
+	97,  // 118: cleat.admin.v1.Admin.RemovePlainKey:input_type -> cleat.admin.v1.RemovePlainKeyRequest
+	17,  // 119: cleat.admin.v1.Admin.LogInAgent:input_type -> cleat.admin.v1.LogInAgentRequest
+	19,  // 120: cleat.admin.v1.Admin.RemoveAgentAccess:input_type -> cleat.admin.v1.RemoveAgentAccessRequest
+	21,  // 121: cleat.admin.v1.Admin.LogOutAgent:input_type -> cleat.admin.v1.LogOutAgentRequest
+	38,  // 122: cleat.admin.v1.Entry.Discover:input_type -> cleat.admin.v1.DiscoverRequest
+	40,  // 123: cleat.admin.v1.Entry.Admit:input_type -> cleat.admin.v1.AdmitRequest
+	42,  // 124: cleat.admin.v1.Peer.Arrive:input_type -> cleat.admin.v1.ArriveRequest
+	44,  // 125: cleat.admin.v1.Peer.Dismiss:input_type -> cleat.admin.v1.DismissRequest
+	47,  // 126: cleat.admin.v1.Peer.Status:input_type -> cleat.admin.v1.StatusRequest
+	99,  // 127: cleat.admin.v1.Peer.ClusterKey:input_type -> cleat.admin.v1.ClusterKeyRequest
+	102, // 128: cleat.admin.v1.Peer.Identify:input_type -> cleat.admin.v1.IdentifyRequest
+	106, // 129: cleat.admin.v1.History.Changes:input_type -> cleat.admin.v1.ChangesRequest
+	109, // 130: cleat.admin.v1.History.Locate:input_type -> cleat.admin.v1.LocateRequest
+	1,   // 131: cleat.admin.v1.Admin.IssueCertificate:output_type -> cleat.admin.v1.IssueCertificateResponse
+	48,  // 132: cleat.admin.v1.Admin.Status:output_type -> cleat.admin.v1.StatusResponse
+	3,   // 133: cleat.admin.v1.Admin.Invite:output_type -> cleat.admin.v1.InviteResponse
+	5,   // 134: cleat.admin.v1.Admin.CreateToken:output_type -> cleat.admin.v1.CreateTokenResponse
+	7,   // 135: cleat.admin.v1.Admin.CreateStepToken:output_type -> cleat.admin.v1.CreateStepTokenResponse
+	10,  // 136: cleat.admin.v1.Admin.ListTokens:output_type -> cleat.admin.v1.ListTokensResponse
+	12,  // 137: cleat.admin.v1.Admin.RevokeToken:output_type -> cleat.admin.v1.RevokeTokenResponse
+	14,  // 138: cleat.admin.v1.Admin.Init:output_type -> cleat.admin.v1.InitResponse
+	16,  // 139: cleat.admin.v1.Admin.Join:output_type -> cleat.admin.v1.JoinResponse
+	24,  // 140: cleat.admin.v1.Admin.Recover:output_type -> cleat.admin.v1.RecoverResponse
+	59,  // 141: cleat.admin.v1.Admin.DeleteKept:output_type -> cleat.admin.v1.DeleteKeptResponse
+	26,  // 142: cleat.admin.v1.Admin.Reload:output_type -> cleat.admin.v1.ReloadResponse
+	29,  // 143: cleat.admin.v1.Admin.CAStatus:output_type -> cleat.admin.v1.CAStatusResponse
+	29,  // 144: cleat.admin.v1.Admin.RotateCA:output_type -> cleat.admin.v1.CAStatusResponse
+	36,  // 145: cleat.admin.v1.Admin.RequestCA:output_type -> cleat.admin.v1.RequestCAResponse
+	29,  // 146: cleat.admin.v1.Admin.ImportCA:output_type -> cleat.admin.v1.CAStatusResponse
+	76,  // 147: cleat.admin.v1.Admin.ListCertificates:output_type -> cleat.admin.v1.ListCertificatesResponse
+	80,  // 148: cleat.admin.v1.Admin.RevokeCertificate:output_type -> cleat.admin.v1.RevokeCertificateResponse
+	82,  // 149: cleat.admin.v1.Admin.RevocationList:output_type -> cleat.admin.v1.RevocationListResponse
+	84,  // 150: cleat.admin.v1.Admin.Audit:output_type -> cleat.admin.v1.AuditResponse
+	88,  // 151: cleat.admin.v1.Admin.LockCA:output_type -> cleat.admin.v1.LockCAResponse
+	90,  // 152: cleat.admin.v1.Admin.UnlockCA:output_type -> cleat.admin.v1.UnlockCAResponse
+	92,  // 153: cleat.admin.v1.Admin.RotateClusterKey:output_type -> cleat.admin.v1.RotateClusterKeyResponse
+	94,  // 154: cleat.admin.v1.Admin.ExportClusterKey:output_type -> cleat.admin.v1.ExportClusterKeyResponse
+	96,  // 155: cleat.admin.v1.Admin.ConfirmExport:output_type -> cleat.admin.v1.ConfirmExportResponse
+	98,  // 156: cleat.admin.v1.Admin.RemovePlainKey:output_type -> cleat.admin.v1.RemovePlainKeyResponse
+	18,  // 157: cleat.admin.v1.Admin.LogInAgent:output_type -> cleat.admin.v1.LogInAgentResponse
+	20,  // 158: cleat.admin.v1.Admin.RemoveAgentAccess:output_type -> cleat.admin.v1.RemoveAgentAccessResponse
+	22,  // 159: cleat.admin.v1.Admin.LogOutAgent:output_type -> cleat.admin.v1.LogOutAgentResponse
+	39,  // 160: cleat.admin.v1.Entry.Discover:output_type -> cleat.admin.v1.DiscoverResponse
+	41,  // 161: cleat.admin.v1.Entry.Admit:output_type -> cleat.admin.v1.AdmitResponse
+	43,  // 162: cleat.admin.v1.Peer.Arrive:output_type -> cleat.admin.v1.ArriveResponse
+	45,  // 163: cleat.admin.v1.Peer.Dismiss:output_type -> cleat.admin.v1.DismissResponse
+	48,  // 164: cleat.admin.v1.Peer.Status:output_type -> cleat.admin.v1.StatusResponse
+	100, // 165: cleat.admin.v1.Peer.ClusterKey:output_type -> cleat.admin.v1.ClusterKeyResponse
+	103, // 166: cleat.admin.v1.Peer.Identify:output_type -> cleat.admin.v1.IdentifyResponse
+	107, // 167: cleat.admin.v1.History.Changes:output_type -> cleat.admin.v1.ChangesResponse
+	110, // 168: cleat.admin.v1.History.Locate:output_type -> cleat.admin.v1.LocateResponse
+	131, // [131:169] is the sub-list for method output_type
+	93,  // [93:131] is the sub-list for method input_type
+	93,  // [93:93] is the sub-list for extension type_name
+	93,  // [93:93] is the sub-list for extension extendee
+	0,   // [0:93] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }
@@ -8592,6 +8605,7 @@ func file_admin_proto_init() {
 	if File_admin_proto != nil {
 		return
 	}
+	file_limits_proto_init()
 	file_maintenance_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{

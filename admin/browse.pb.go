@@ -666,11 +666,108 @@ func (x *Match) GetExcerpt() []byte {
 	return nil
 }
 
+type QuotasRequest struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Prefix []byte                 `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// As in ListRequest. A quota above the namespace has the namespace as its subject, and hides its use.
+	NamespaceLength uint32 `protobuf:"varint,2,opt,name=namespace_length,json=namespaceLength,proto3" json:"namespace_length,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *QuotasRequest) Reset() {
+	*x = QuotasRequest{}
+	mi := &file_browse_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *QuotasRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*QuotasRequest) ProtoMessage() {}
+
+func (x *QuotasRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_browse_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use QuotasRequest.ProtoReflect.Descriptor instead.
+func (*QuotasRequest) Descriptor() ([]byte, []int) {
+	return file_browse_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *QuotasRequest) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+func (x *QuotasRequest) GetNamespaceLength() uint32 {
+	if x != nil {
+		return x.NamespaceLength
+	}
+	return 0
+}
+
+type QuotasResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Quotas        []*LimitUse            `protobuf:"bytes,1,rep,name=quotas,proto3" json:"quotas,omitempty"` // by prefix; one that the member has not counted yet is absent
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *QuotasResponse) Reset() {
+	*x = QuotasResponse{}
+	mi := &file_browse_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *QuotasResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*QuotasResponse) ProtoMessage() {}
+
+func (x *QuotasResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_browse_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use QuotasResponse.ProtoReflect.Descriptor instead.
+func (*QuotasResponse) Descriptor() ([]byte, []int) {
+	return file_browse_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *QuotasResponse) GetQuotas() []*LimitUse {
+	if x != nil {
+		return x.Quotas
+	}
+	return nil
+}
+
 var File_browse_proto protoreflect.FileDescriptor
 
 const file_browse_proto_rawDesc = "" +
 	"\n" +
-	"\fbrowse.proto\x12\x0ecleat.admin.v1\"\xa0\x01\n" +
+	"\fbrowse.proto\x12\x0ecleat.admin.v1\x1a\flimits.proto\"\xa0\x01\n" +
 	"\vListRequest\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\fR\x05start\x12\x14\n" +
@@ -721,11 +818,17 @@ const file_browse_proto_rawDesc = "" +
 	"\x04more\x18\x04 \x01(\bR\x04more\"3\n" +
 	"\x05Match\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
-	"\aexcerpt\x18\x02 \x01(\fR\aexcerpt2\xe0\x01\n" +
+	"\aexcerpt\x18\x02 \x01(\fR\aexcerpt\"R\n" +
+	"\rQuotasRequest\x12\x16\n" +
+	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12)\n" +
+	"\x10namespace_length\x18\x02 \x01(\rR\x0fnamespaceLength\"B\n" +
+	"\x0eQuotasResponse\x120\n" +
+	"\x06quotas\x18\x01 \x03(\v2\x18.cleat.admin.v1.LimitUseR\x06quotas2\xa9\x02\n" +
 	"\x06Browse\x12C\n" +
 	"\x04List\x12\x1b.cleat.admin.v1.ListRequest\x1a\x1c.cleat.admin.v1.ListResponse0\x01\x12F\n" +
 	"\x05Usage\x12\x1c.cleat.admin.v1.UsageRequest\x1a\x1d.cleat.admin.v1.UsageResponse0\x01\x12I\n" +
-	"\x06Search\x12\x1d.cleat.admin.v1.SearchRequest\x1a\x1e.cleat.admin.v1.SearchResponse0\x01B\x1fZ\x1dgithub.com/cleatd/cleat/adminb\x06proto3"
+	"\x06Search\x12\x1d.cleat.admin.v1.SearchRequest\x1a\x1e.cleat.admin.v1.SearchResponse0\x01\x12G\n" +
+	"\x06Quotas\x12\x1d.cleat.admin.v1.QuotasRequest\x1a\x1e.cleat.admin.v1.QuotasResponseB\x1fZ\x1dgithub.com/cleatd/cleat/adminb\x06proto3"
 
 var (
 	file_browse_proto_rawDescOnce sync.Once
@@ -739,7 +842,7 @@ func file_browse_proto_rawDescGZIP() []byte {
 	return file_browse_proto_rawDescData
 }
 
-var file_browse_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_browse_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_browse_proto_goTypes = []any{
 	(*ListRequest)(nil),    // 0: cleat.admin.v1.ListRequest
 	(*ListResponse)(nil),   // 1: cleat.admin.v1.ListResponse
@@ -750,23 +853,29 @@ var file_browse_proto_goTypes = []any{
 	(*SearchRequest)(nil),  // 6: cleat.admin.v1.SearchRequest
 	(*SearchResponse)(nil), // 7: cleat.admin.v1.SearchResponse
 	(*Match)(nil),          // 8: cleat.admin.v1.Match
+	(*QuotasRequest)(nil),  // 9: cleat.admin.v1.QuotasRequest
+	(*QuotasResponse)(nil), // 10: cleat.admin.v1.QuotasResponse
+	(*LimitUse)(nil),       // 11: cleat.admin.v1.LimitUse
 }
 var file_browse_proto_depIdxs = []int32{
-	2, // 0: cleat.admin.v1.ListResponse.children:type_name -> cleat.admin.v1.Child
-	5, // 1: cleat.admin.v1.UsageResponse.total:type_name -> cleat.admin.v1.UsageEntry
-	5, // 2: cleat.admin.v1.UsageResponse.entries:type_name -> cleat.admin.v1.UsageEntry
-	8, // 3: cleat.admin.v1.SearchResponse.matches:type_name -> cleat.admin.v1.Match
-	0, // 4: cleat.admin.v1.Browse.List:input_type -> cleat.admin.v1.ListRequest
-	3, // 5: cleat.admin.v1.Browse.Usage:input_type -> cleat.admin.v1.UsageRequest
-	6, // 6: cleat.admin.v1.Browse.Search:input_type -> cleat.admin.v1.SearchRequest
-	1, // 7: cleat.admin.v1.Browse.List:output_type -> cleat.admin.v1.ListResponse
-	4, // 8: cleat.admin.v1.Browse.Usage:output_type -> cleat.admin.v1.UsageResponse
-	7, // 9: cleat.admin.v1.Browse.Search:output_type -> cleat.admin.v1.SearchResponse
-	7, // [7:10] is the sub-list for method output_type
-	4, // [4:7] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	2,  // 0: cleat.admin.v1.ListResponse.children:type_name -> cleat.admin.v1.Child
+	5,  // 1: cleat.admin.v1.UsageResponse.total:type_name -> cleat.admin.v1.UsageEntry
+	5,  // 2: cleat.admin.v1.UsageResponse.entries:type_name -> cleat.admin.v1.UsageEntry
+	8,  // 3: cleat.admin.v1.SearchResponse.matches:type_name -> cleat.admin.v1.Match
+	11, // 4: cleat.admin.v1.QuotasResponse.quotas:type_name -> cleat.admin.v1.LimitUse
+	0,  // 5: cleat.admin.v1.Browse.List:input_type -> cleat.admin.v1.ListRequest
+	3,  // 6: cleat.admin.v1.Browse.Usage:input_type -> cleat.admin.v1.UsageRequest
+	6,  // 7: cleat.admin.v1.Browse.Search:input_type -> cleat.admin.v1.SearchRequest
+	9,  // 8: cleat.admin.v1.Browse.Quotas:input_type -> cleat.admin.v1.QuotasRequest
+	1,  // 9: cleat.admin.v1.Browse.List:output_type -> cleat.admin.v1.ListResponse
+	4,  // 10: cleat.admin.v1.Browse.Usage:output_type -> cleat.admin.v1.UsageResponse
+	7,  // 11: cleat.admin.v1.Browse.Search:output_type -> cleat.admin.v1.SearchResponse
+	10, // 12: cleat.admin.v1.Browse.Quotas:output_type -> cleat.admin.v1.QuotasResponse
+	9,  // [9:13] is the sub-list for method output_type
+	5,  // [5:9] is the sub-list for method input_type
+	5,  // [5:5] is the sub-list for extension type_name
+	5,  // [5:5] is the sub-list for extension extendee
+	0,  // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_browse_proto_init() }
@@ -774,13 +883,14 @@ func file_browse_proto_init() {
 	if File_browse_proto != nil {
 		return
 	}
+	file_limits_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_browse_proto_rawDesc), len(file_browse_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   9,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -24,6 +24,7 @@ const (
 	Browse_List_FullMethodName   = "/cleat.admin.v1.Browse/List"
 	Browse_Usage_FullMethodName  = "/cleat.admin.v1.Browse/Usage"
 	Browse_Search_FullMethodName = "/cleat.admin.v1.Browse/Search"
+	Browse_Quotas_FullMethodName = "/cleat.admin.v1.Browse/Quotas"
 )
 
 // BrowseClient is the client API for Browse service.
@@ -40,6 +41,9 @@ type BrowseClient interface {
 	Usage(ctx context.Context, in *UsageRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[UsageResponse], error)
 	// Search returns the keys whose name or value matches a pattern, in key order.
 	Search(ctx context.Context, in *SearchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[SearchResponse], error)
+	// Quotas returns the quotas at, above and below a prefix, without a scan. A caller sees a
+	// quota if it may read all of its keys, or write one of them, and is not refused otherwise.
+	Quotas(ctx context.Context, in *QuotasRequest, opts ...grpc.CallOption) (*QuotasResponse, error)
 }
 
 type browseClient struct {
@@ -107,6 +111,16 @@ func (c *browseClient) Search(ctx context.Context, in *SearchRequest, opts ...gr
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Browse_SearchClient = grpc.ServerStreamingClient[SearchResponse]
 
+func (c *browseClient) Quotas(ctx context.Context, in *QuotasRequest, opts ...grpc.CallOption) (*QuotasResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(QuotasResponse)
+	err := c.cc.Invoke(ctx, Browse_Quotas_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // BrowseServer is the server API for Browse service.
 // All implementations must embed UnimplementedBrowseServer
 // for forward compatibility.
@@ -121,6 +135,9 @@ type BrowseServer interface {
 	Usage(*UsageRequest, grpc.ServerStreamingServer[UsageResponse]) error
 	// Search returns the keys whose name or value matches a pattern, in key order.
 	Search(*SearchRequest, grpc.ServerStreamingServer[SearchResponse]) error
+	// Quotas returns the quotas at, above and below a prefix, without a scan. A caller sees a
+	// quota if it may read all of its keys, or write one of them, and is not refused otherwise.
+	Quotas(context.Context, *QuotasRequest) (*QuotasResponse, error)
 	mustEmbedUnimplementedBrowseServer()
 }
 
@@ -139,6 +156,9 @@ func (UnimplementedBrowseServer) Usage(*UsageRequest, grpc.ServerStreamingServer
 }
 func (UnimplementedBrowseServer) Search(*SearchRequest, grpc.ServerStreamingServer[SearchResponse]) error {
 	return status.Error(codes.Unimplemented, "method Search not implemented")
+}
+func (UnimplementedBrowseServer) Quotas(context.Context, *QuotasRequest) (*QuotasResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Quotas not implemented")
 }
 func (UnimplementedBrowseServer) mustEmbedUnimplementedBrowseServer() {}
 func (UnimplementedBrowseServer) testEmbeddedByValue()                {}
@@ -194,13 +214,36 @@ func _Browse_Search_Handler(srv interface{}, stream grpc.ServerStream) error {
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Browse_SearchServer = grpc.ServerStreamingServer[SearchResponse]
 
+func _Browse_Quotas_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(QuotasRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BrowseServer).Quotas(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Browse_Quotas_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BrowseServer).Quotas(ctx, req.(*QuotasRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Browse_ServiceDesc is the grpc.ServiceDesc for Browse service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
 var Browse_ServiceDesc = grpc.ServiceDesc{
 	ServiceName: "cleat.admin.v1.Browse",
 	HandlerType: (*BrowseServer)(nil),
-	Methods:     []grpc.MethodDesc{},
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "Quotas",
+			Handler:    _Browse_Quotas_Handler,
+		},
+	},
 	Streams: []grpc.StreamDesc{
 		{
 			StreamName:    "List",

@@ -87,7 +87,9 @@ type LimitUse struct {
 	Limit   int64                  `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
 	// The member refuses puts or grants now. For a rate: it has delayed or refused writes in
 	// about the last ten seconds.
-	Reached       bool `protobuf:"varint,5,opt,name=reached,proto3" json:"reached,omitempty"`
+	Reached bool `protobuf:"varint,5,opt,name=reached,proto3" json:"reached,omitempty"`
+	// used is zero, because the quota also counts keys that the caller may not read.
+	UseHidden     bool `protobuf:"varint,6,opt,name=use_hidden,json=useHidden,proto3" json:"use_hidden,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -157,17 +159,26 @@ func (x *LimitUse) GetReached() bool {
 	return false
 }
 
+func (x *LimitUse) GetUseHidden() bool {
+	if x != nil {
+		return x.UseHidden
+	}
+	return false
+}
+
 var File_limits_proto protoreflect.FileDescriptor
 
 const file_limits_proto_rawDesc = "" +
 	"\n" +
-	"\flimits.proto\x12\x0ecleat.admin.v1\"\xef\x01\n" +
+	"\flimits.proto\x12\x0ecleat.admin.v1\"\x8e\x02\n" +
 	"\bLimitUse\x121\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x1d.cleat.admin.v1.LimitUse.KindR\x04kind\x12\x18\n" +
 	"\asubject\x18\x02 \x01(\fR\asubject\x12\x12\n" +
 	"\x04used\x18\x03 \x01(\x03R\x04used\x12\x14\n" +
 	"\x05limit\x18\x04 \x01(\x03R\x05limit\x12\x18\n" +
-	"\areached\x18\x05 \x01(\bR\areached\"R\n" +
+	"\areached\x18\x05 \x01(\bR\areached\x12\x1d\n" +
+	"\n" +
+	"use_hidden\x18\x06 \x01(\bR\tuseHidden\"R\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\t\n" +
 	"\x05QUOTA\x10\x01\x12\x0e\n" +

@@ -103,6 +103,7 @@ func (a *administration) completeStatus(s *admin.StatusResponse) {
 	s.Incarnation, s.Backups = a.incarnations.ID(), a.services.backups.Status()
 	s.Raft.LagReport, s.ReloadFailure = a.view.LagReport(), a.tasks.ReloadFailure()
 	s.Raft.FarBehind = a.sources.clients.isFarBehind()
+	s.Limits = a.sources.clients.limits()
 	s.Trust, s.Notices = a.certificates.port.Digest(), a.sources.notices()
 	s.UnrestrictedNetwork = a.isNetworkUnrestricted(s.Raft)
 	if !s.Raft.CatchingUp { // an empty state has format 1

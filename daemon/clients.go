@@ -21,6 +21,14 @@ func (c *clientReports) isFarBehind() bool {
 	return server != nil && server.Standing() == api.Behind
 }
 
+// limits returns the use of the teams' limits.
+func (c *clientReports) limits() []*admin.LimitUse {
+	if server := c.server.get(); server != nil {
+		return server.ReportedLimits()
+	}
+	return nil
+}
+
 // wildcardNotices reports the connected clients from which a wildcard withholds the role root.
 func (c *clientReports) wildcardNotices(port *outside.Port) []*admin.Notice {
 	if server := c.server.get(); server != nil {

@@ -27,7 +27,7 @@ import (
 // So each connection remembers the last request that was denied. If the command fails for that
 // reason, ExplainDenial asks the member what any user may know about itself.
 
-// denial is a request that a member has refused for lack of a permission or of its user.
+// denial is a request that a member has refused for lack of a permission, of its user, or of space.
 type denial struct {
 	dialer  Dialer
 	request any
@@ -41,6 +41,8 @@ func (a *attempt) recordDenials(d Dialer) []grpc.DialOption {
 		err := invoke(ctx, method, request, response, conn, options...)
 		if cmdline.MayBeDenied(err) {
 			record(request)
+		} else if isNoSpace(err) {
+			a.unstored.Store(&denial{d, request})
 		}
 		return err
 	}

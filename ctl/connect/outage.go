@@ -4,7 +4,6 @@ package connect
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"path"
 	"slices"
@@ -14,7 +13,6 @@ import (
 
 	"github.com/urfave/cli/v2"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -53,10 +51,11 @@ type attempt struct {
 	dialer      atomic.Pointer[Dialer]
 	other       atomic.Pointer[otherCluster]
 	denied      atomic.Pointer[denial]
-	folder      atomic.Value // a string; see AdviseFolder
-	unconnected atomic.Bool  // it could not connect, so it has sent nothing
-	read, wrote atomic.Bool  // it has sent such a request; see observe
-	impatient   bool         // it fails at once at a machine that serves no data
+	unstored    atomic.Pointer[denial] // the last request that was refused for lack of space
+	folder      atomic.Value           // a string; see AdviseFolder
+	unconnected atomic.Bool            // it could not connect, so it has sent nothing
+	read, wrote atomic.Bool            // it has sent such a request; see observe
+	impatient   bool                   // it fails at once at a machine that serves no data
 }
 
 // otherCluster is the second cluster of a command that copies keys.
@@ -98,11 +97,7 @@ func ExplainingOutages(action cli.ActionFunc) cli.ActionFunc {
 		stop := InBackground(c.Context, func(ctx context.Context) { reported = reportOutage(ctx, c) })
 		err := action(c)
 		stop()
-		if d := a.dialer.Load(); d != nil && errors.Is(cmdline.EtcdError(err), rpctypes.ErrNoSpace) {
-			if why, _ := d.ask(c.Context, c, askSpace); why != "" {
-				return cmdline.Explained(fmt.Errorf("%w: %s", err, why))
-			}
-		}
+		err = ExplainNoSpace(c.Context, c, err)
 		if err == nil || !cmdline.IsUnserved(err) || cmdline.IsWaiting(err) {
 			return ExplainDenial(c, err)
 		}
@@ -145,8 +140,17 @@ func FindOutage(ctx context.Context, c *cli.Context) (outage string, timedOut bo
 
 // ask opens another connection and calls question on it. It sends no password, because
 // authenticating needs a leader.
-func (d Dialer) ask(ctx context.Context, c *cli.Context, question func(context.Context, grpc.ClientConnInterface) string) (reason string, timedOut bool) {
-	d.Identity, d.MaxAttempts = &Identity{}, 1
+func (d Dialer) ask(ctx context.Context, c *cli.Context, q question) (reason string, timedOut bool) {
+	d.Identity = &Identity{}
+	return d.askAsUser(ctx, c, q)
+}
+
+// question asks a member for the reason of a failure, and returns "" if it finds none.
+type question func(context.Context, grpc.ClientConnInterface) string
+
+// askAsUser is ask with the dialer's password.
+func (d Dialer) askAsUser(ctx context.Context, c *cli.Context, q question) (reason string, timedOut bool) {
+	d.MaxAttempts = 1
 	config, err := d.config(c)
 	if err != nil {
 		return "", false
@@ -159,7 +163,7 @@ func (d Dialer) ask(ctx context.Context, c *cli.Context, question func(context.C
 		return "", false
 	}
 	defer client.Close()
-	return question(ctx, client.ActiveConnection()), ctx.Err() != nil
+	return q(ctx, client.ActiveConnection()), ctx.Err() != nil
 }
 
 // askSpace names a full disk if deleting keys would free too little on all that are full. Otherwise
@@ -210,7 +214,7 @@ func askOutage(ctx context.Context, conn grpc.ClientConnInterface) string {
 // a write.
 var readingMethods = []string{
 	"Authenticate", "AuthStatus", "Range", "RangeStream", "Watch", "LeaseTimeToLive", "LeaseLeases", "MemberList",
-	"Status", "CAStatus", "HashKV", "Snapshot", "Locate", "Changes", "State",
+	"Status", "CAStatus", "HashKV", "Snapshot", "Locate", "Changes", "State", "Quotas",
 }
 
 // observe returns the options with which a connection records what the command sends.

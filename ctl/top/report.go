@@ -21,6 +21,7 @@ import (
 
 	"github.com/cleatd/cleat/ctl/terminal"
 	"github.com/cleatd/cleat/internal/duration"
+	"github.com/cleatd/cleat/internal/health"
 	"github.com/cleatd/cleat/internal/hexid"
 )
 
@@ -82,6 +83,7 @@ type Report struct {
 	Cluster string        `json:"cluster"`
 	Members []MemberStats `json:"members"`
 	Outage  string        `json:"outage,omitempty"` // why requests are not served, with the next step
+	Limits  []Limit       `json:"limits,omitempty"`
 }
 
 // Sample is the status and the metrics of all members at one moment.
@@ -111,6 +113,7 @@ func NewSample(s *admin.StatusResponse) (Sample, error) {
 // Since returns the statistics for the time since an earlier sample.
 func (s Sample) Since(before Sample) Report {
 	r := Report{Time: s.status.GetTime().AsTime(), Cluster: hexid.Short(s.status.GetClusterId()), Outage: s.Outage}
+	r.Limits = LimitsOf(health.Limits(s.status))
 	for _, m := range s.status.GetMembers() {
 		stats := MemberStats{Name: m.GetName(), ID: hexid.Short(m.GetId()), Role: Role(s.status, m), Unreached: m.GetUnreached()}
 		if own := m.GetStatus(); own != nil {

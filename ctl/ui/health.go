@@ -37,6 +37,7 @@ type overview struct {
 	Alarms       []string        `json:"alarms"`
 	Certificates []object        `json:"certificates"`
 	Backups      []object        `json:"backups"`
+	Limits       []object        `json:"limits"`
 }
 
 type member struct {
@@ -76,8 +77,16 @@ func (h *health) overview(ctx context.Context, _ struct{}) (any, error) {
 			o.Certificates = append(o.Certificates, object{"kind": c.GetKind(), "until": c.GetNotAfter().AsTime()})
 		}
 	}
-	for i, stats := range sample.Since(before).Members {
+	report := sample.Since(before)
+	for i, stats := range report.Members {
 		o.add(s.GetMembers()[i], stats)
+	}
+	for _, l := range report.Limits {
+		used, limit, percent := l.Amounts()
+		o.Limits = append(o.Limits, object{
+			"kind": l.Kind, "subject": l.Subject, "member": l.Member, "state": l.State,
+			"used": used, "limit": limit, "percent": percent,
+		})
 	}
 	for _, a := range s.GetAlarms() {
 		o.Alarms = append(o.Alarms, a.GetType()+" on "+s.MemberName(a.GetMember()))

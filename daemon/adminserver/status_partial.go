@@ -31,6 +31,7 @@ func partial(s *admin.StatusResponse) *admin.StatusResponse {
 		Raft: s.Raft, Database: s.Database, Space: s.Space, Alarms: s.Alarms, Certificates: s.Certificates,
 		Started: s.Started, Time: s.Time, Metrics: s.Metrics, Trust: s.Trust, ClientTls: s.ClientTls, Corrupt: s.Corrupt,
 		DataFormat: s.DataFormat, UnrestrictedNetwork: s.UnrestrictedNetwork, Turn: s.Turn, Voters: s.Voters,
+		Limits: s.Limits, // package api knows the caller, and removes those of other teams
 	}
 	const why = "cleatctl status on its machine shows why"
 	if b := s.Backups; b != nil {

@@ -30,7 +30,7 @@ import (
 // Methods that neither list has are administrative actions.
 var (
 	dataMethods = strings.Fields(`Range RangeStream Put DeleteRange Txn Watch LeaseGrant LeaseRevoke LeaseTimeToLive LeaseLeases LeaseKeepAlive
-		Lock Unlock Campaign Proclaim Leader Observe Resign Changes Locate Lineage Status MemberList AuthStatus Authenticate Check List Usage Search ServerReflectionInfo`)
+		Lock Unlock Campaign Proclaim Leader Observe Resign Changes Locate Lineage Status MemberList AuthStatus Authenticate Check List Usage Search Quotas ServerReflectionInfo`)
 	adminQueries = strings.Fields("Hash HashKV UserGet UserList RoleGet RoleList Report Leases Locks Limits Revocations ReadAccess")
 )
 

@@ -24,6 +24,7 @@ const browseService = "cleat.admin.v1.Browse"
 
 type browseServer struct {
 	*replica
+	quotaUse func() []*admin.LimitUse
 }
 
 func (s *browseServer) describe(d *description) {
@@ -36,6 +37,7 @@ func (s *browseServer) describe(d *description) {
 	d.stream("Search", serverStream, func(stream *rpcStream) error {
 		return serveScan(s, stream, new(admin.SearchRequest), (*browse.Scan).Search)
 	})
+	unary(d, "Quotas", s.quotas)
 }
 
 // serveScan reads a view of the store, which neither a compaction nor the installation

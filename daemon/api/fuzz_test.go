@@ -135,6 +135,7 @@ func requests() map[string]proto.Message {
 	all[admin.Source_Lineage_FullMethodName] = &admin.LineageRequest{}
 	all[admin.Browse_List_FullMethodName] = &admin.ListRequest{Prefix: []byte("a"), Start: []byte("ab"), Limit: 3, NamespaceLength: 1}
 	all[admin.Browse_Usage_FullMethodName] = &admin.UsageRequest{Prefix: []byte("a"), Depth: 2, Limit: 3}
+	all[admin.Browse_Quotas_FullMethodName] = &admin.QuotasRequest{Prefix: []byte("ab"), NamespaceLength: 1}
 	all[admin.Browse_Search_FullMethodName] = &admin.SearchRequest{Prefix: []byte("a"), Pattern: "^(a|v){1,9}", Keys: true, Values: true, Limit: 3, NamespaceLength: 1}
 	for name, r := range map[string]proto.Message{
 		"AuthEnable": &pb.AuthEnableRequest{}, "AuthDisable": &pb.AuthDisableRequest{}, "AuthStatus": &pb.AuthStatusRequest{},

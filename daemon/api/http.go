@@ -8,10 +8,10 @@ import (
 	"net/http"
 	"net/http/pprof"
 
-	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"google.golang.org/grpc"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
+	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/daemon/api/admission"
 	"github.com/cleatd/cleat/daemon/api/jsonapi"
 	"github.com/cleatd/cleat/daemon/api/listener"
@@ -27,7 +27,9 @@ func (s *Server) newHandler() http.Handler {
 	mux.HandleFunc("/health", s.probes.serveHealth)
 	mux.HandleFunc("/version", s.serveVersion)
 	if s.config.Gatherer != nil {
-		mux.Handle("/metrics", promhttp.HandlerFor(s.config.Gatherer, promhttp.HandlerOpts{}))
+		mux.HandleFunc("/metrics", func(w http.ResponseWriter, r *http.Request) {
+			s.metricsHandler(func() []*admin.LimitUse { return s.scrapedLimits(r) }, 0).ServeHTTP(w, r)
+		})
 	}
 	s.probes.addProbes(mux)
 	addDebug(mux)
@@ -47,7 +49,7 @@ func (s *Server) newMetricsServer() *listener.Metrics {
 	mux.HandleFunc("/health", s.probes.serveHealth)
 	s.probes.addProbes(mux)
 	if s.config.Gatherer != nil {
-		mux.Handle("/metrics", promhttp.HandlerFor(s.config.Gatherer, promhttp.HandlerOpts{MaxRequestsInFlight: maxScrapes}))
+		mux.Handle("/metrics", s.metricsHandler(s.ReportedLimits, maxScrapes))
 	}
 	return listener.NewMetrics(g, mux, s.config.Logger)
 }

@@ -52,7 +52,7 @@ func (s *Server) newServices(m *metrics, alarms *alarmSources) services {
 		auth:        &authServer{replica: r, passwords: c.Passwords},
 		recipe:      &recipeServer{replica: r, writer: w, leases: leases, hub: c.Hub, streams: &s.streams},
 		history:     &historyServer{r},
-		browse:      &browseServer{r},
+		browse:      &browseServer{r, s.teams.quotas.Use},
 		source:      &sourceServer{r},
 		access:      &accessServer{r},
 	}

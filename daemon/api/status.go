@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/auth"
 )
 
 // StatusFunc returns the status of a member and its cluster.
@@ -28,8 +29,10 @@ func registerPartialStatus(g grpc.ServiceRegistrar, d *dispatcher, partialStatus
 	if partialStatus == nil {
 		return
 	}
-	forward := inSlot(make(chan struct{}, maxStatusRequests), func(ctx context.Context, _ call, r *admin.StatusRequest) (any, error) {
-		return partialStatus(ctx, r)
+	forward := inSlot(make(chan struct{}, maxStatusRequests), func(ctx context.Context, c call, r *admin.StatusRequest) (any, error) {
+		response, err := partialStatus(ctx, r)
+		hideLimits(response, c.rules, auth.Caller(c.id))
+		return response, err
 	})
 	handle := func(ctx context.Context, c call, r *admin.StatusRequest) (any, error) {
 		if err := c.requireUserLocally(ctx); err != nil {

@@ -4,6 +4,7 @@ package auth
 
 import (
 	"errors"
+	"slices"
 
 	"github.com/cleatd/cleat/internal/keyrange"
 )
@@ -34,4 +35,11 @@ func (r *Rules) Readable(c Caller, key, end []byte) ([]Permission, error) {
 		return nil, ErrDenied
 	}
 	return parts, nil
+}
+
+// Reach reports whether a user's roles let it read all keys of a range, and write any of them.
+// It does not consider the role root.
+func (r *Rules) Reach(user string, key, end []byte) (readsAll, writesAny bool) {
+	rights, keys := r.rightsOf(user), keyrange.Of(key, end)
+	return rights.reads.Covers(keys), slices.ContainsFunc(rights.writes, keys.Overlaps)
 }

@@ -75,6 +75,7 @@ func Judge(s *admin.StatusResponse, now time.Time) []Finding {
 	j.refusedStarts()
 	j.ca()
 	j.voters()
+	j.limits()
 	return j.found
 }
 

@@ -42,7 +42,7 @@ func TestTable_AgreesWithTheAlertRules(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	selector := regexp.MustCompile(`cleat_findings\{.*code=~?"(.*?)"`)
+	selector := regexp.MustCompile(`cleat_(?:limit_)?findings\{.*code=~?"(.*?)"`)
 	rules := map[string]string{}
 	for _, rule := range strings.Split(string(text), "- alert: ")[1:] {
 		name, body, _ := strings.Cut(rule, "\n")

@@ -149,6 +149,36 @@ var (
 		"start all members with this version, and remove those that are lost", "CleatMemberFault")
 )
 
+const (
+	// freeQuota advises no compaction, which would erase the history of all teams.
+	freeQuota = "delete keys there and wait until their history expires, " +
+		"or raise the quota in the access file and run cleatctl access apply"
+	lowerRate = "cleatctl top clients shows who writes; " +
+		"write less, or raise the rate in the access file and run cleatctl access apply"
+	revokeLeases = "if its application leaks them, fix that, and run cleatctl lease revoke --owner {user}, " +
+		"which also deletes their keys"
+)
+
+// The limits of teams. They are warnings, because a limit that holds protects the cluster.
+var (
+	prefixNearQuota = warning("limit-quota-near", "limit", "prefix {prefix} uses {size} of its {quota} quota",
+		freeQuota, "CleatTeamNearLimit")
+	prefixAtQuota = warning("limit-quota-reached", "limit",
+		"prefix {prefix} has reached its quota of {quota}, and puts there are refused",
+		freeQuota, "CleatTeamAtLimit", "CleatTeamNearLimit")
+	roleNearRate = warning("limit-rate-near", "limit", "role {role} is near its rate of {rate} on {members}",
+		lowerRate, "CleatTeamNearLimit")
+	roleAtRate = warning("limit-rate-reached", "limit",
+		"role {role} has reached its rate of {rate} on {members}, and its writes are delayed or refused",
+		lowerRate, "CleatTeamAtLimit", "CleatTeamNearLimit")
+	userNearLeases = warning("limit-leases-near", "limit",
+		"user {user} has {count} of the {limit} leases that it may have on {members}",
+		revokeLeases, "CleatTeamNearLimit")
+	userAtLeases = warning("limit-leases-reached", "limit",
+		"user {user} has {count} leases, and is refused more on {members}",
+		revokeLeases, "CleatTeamAtLimit", "CleatTeamNearLimit")
+)
+
 // Backups.
 var (
 	snapshotsFail = warning("snapshots-failing", "backup", "{member} cannot make its backups: {cause}",

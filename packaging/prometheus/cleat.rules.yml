@@ -208,6 +208,25 @@ groups:
           summary: "cleat member {{ $labels.instance }} has used more than 90% of its storage quota."
           description: "Delete keys and compact, or raise quota-backend-bytes."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatquotalow"
+      - alert: CleatTeamAtLimit
+        expr: max by (job, kind, subject) (cleat_limit_findings{job="cleat", code=~"limit-.*-reached"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.subject }} has reached its limit in cleat ({{ $labels.kind }}): its requests are refused or delayed."
+          description: "Other teams are not affected. cleatctl status has the next step."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatteamatlimit"
+      - alert: CleatTeamNearLimit
+        # It includes a limit that is reached, for a team that keeps crossing it.
+        expr: |
+          max by (job, kind, subject) (cleat_limit_findings{job="cleat", code=~"limit-.*"}) > 0
+          unless on (job, kind, subject) ALERTS{alertname="CleatTeamAtLimit", alertstate="firing"}
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.subject }} is near its limit in cleat ({{ $labels.kind }})."
+          description: "At the limit, its requests are refused or delayed. cleatctl status has the next step."
+          runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatteamnearlimit"
       - alert: CleatSlowLog
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(etcd_disk_wal_fsync_duration_seconds_bucket{job="cleat"}[5m]))) > 0.5
         for: 10m

@@ -719,3 +719,44 @@ tests:
               summary: "cleat member b reports a fault in the check repair."
               description: "cleatctl status on that member describes the fault and the next step."
               runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatmemberfault"
+  - name: a quota fills at two members, and a rate keeps being crossed at one
+    interval: 1m
+    input_series:
+      - {series: 'cleat_limit_findings{job="cleat", instance="a", kind="quota", subject="/shop/", code="limit-quota-near"}', values: '1x19 stale'}
+      - {series: 'cleat_limit_findings{job="cleat", instance="a", kind="quota", subject="/shop/", code="limit-quota-reached"}', values: '_x20 1x20'}
+      - {series: 'cleat_limit_findings{job="cleat", instance="b", kind="quota", subject="/shop/", code="limit-quota-near"}', values: '1x19 stale'}
+      - {series: 'cleat_limit_findings{job="cleat", instance="b", kind="quota", subject="/shop/", code="limit-quota-reached"}', values: '_x20 1x20'}
+      - {series: 'cleat_limit_findings{job="cleat", instance="b", kind="write_rate", subject="batch", code="limit-rate-near"}', values: '1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale'}
+      - {series: 'cleat_limit_findings{job="cleat", instance="b", kind="write_rate", subject="batch", code="limit-rate-reached"}', values: 'stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1 stale 1'}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: CleatTeamNearLimit, exp_alerts: []}
+      - {eval_time: 18m, alertname: CleatTeamAtLimit, exp_alerts: []}
+      - eval_time: 18m
+        alertname: CleatTeamNearLimit
+        exp_alerts:
+          - exp_labels: {job: cleat, kind: quota, subject: /shop/, severity: warning}
+            exp_annotations:
+              summary: "/shop/ is near its limit in cleat (quota)."
+              description: "At the limit, its requests are refused or delayed. cleatctl status has the next step."
+              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatteamnearlimit"
+          - exp_labels: {job: cleat, kind: write_rate, subject: batch, severity: warning}
+            exp_annotations:
+              summary: "batch is near its limit in cleat (write_rate)."
+              description: "At the limit, its requests are refused or delayed. cleatctl status has the next step."
+              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatteamnearlimit"
+      - eval_time: 30m
+        alertname: CleatTeamAtLimit
+        exp_alerts:
+          - exp_labels: {job: cleat, kind: quota, subject: /shop/, severity: warning}
+            exp_annotations:
+              summary: "/shop/ has reached its limit in cleat (quota): its requests are refused or delayed."
+              description: "Other teams are not affected. cleatctl status has the next step."
+              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatteamatlimit"
+      - eval_time: 30m
+        alertname: CleatTeamNearLimit
+        exp_alerts:
+          - exp_labels: {job: cleat, kind: write_rate, subject: batch, severity: warning}
+            exp_annotations:
+              summary: "batch is near its limit in cleat (write_rate)."
+              description: "At the limit, its requests are refused or delayed. cleatctl status has the next step."
+              runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatteamnearlimit"

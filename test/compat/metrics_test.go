@@ -241,6 +241,7 @@ func TestAlertRules_UseExistingMetrics(t *testing.T) {
 		switch {
 		case strings.HasSuffix(name, "_method") || strings.HasSuffix(name, "_code"): // the name of a label
 		case strings.HasPrefix(name, "cleat_agent_"), name == "etcd_network_known_peers": // package daemon tests agents and clusters
+		case strings.HasPrefix(name, "cleat_limit_"): // absent without limits; test/session has some
 		case known[name] == "" && known[strings.TrimSuffix(name, "_bucket")] != "histogram":
 			t.Errorf("%s, used in %s, is not a metric of cleatd", name, used[name])
 		}

@@ -19,6 +19,7 @@ import (
 	"github.com/cleatd/cleat/ctl/connect"
 	"github.com/cleatd/cleat/ctl/output"
 	"github.com/cleatd/cleat/ctl/terminal"
+	"github.com/cleatd/cleat/ctl/top"
 	"github.com/cleatd/cleat/internal/hexid"
 )
 
@@ -168,7 +169,8 @@ func duCommand() *cli.Command {
 		ArgsUsage: "[PREFIX]",
 		Description: `Prints the largest folders and keys below PREFIX, and the total. LIVE is the size of the
 current keys and values. HISTORY is that of old versions and deleted keys, which a
-compaction removes. Sizes are uncompressed. Only keys that you may read count.
+compaction removes. Sizes are uncompressed. Only keys that you may read count. A second
+table has your quotas at, above and below PREFIX, which count LIVE and HISTORY together.
 
 Without PREFIX it measures all keys, also those that do not begin with "/". To see who has
 written a folder, use "cleatctl history --prefix"; "cleatctl top clients" shows who writes now.
@@ -195,11 +197,19 @@ func printSpaceUsage(s *connect.Session, prefix []byte) error {
 		return fmt.Errorf("measure the keys: %w", err)
 	}
 	u := spaceUsage{Revision: response.Revision, Total: spaceEntryOf(response.Total), Entries: output.Map(response.Entries, spaceEntryOf), Omitted: response.Omitted}
+	quotas, err := listQuotas(s, prefix)
+	if err != nil {
+		return err
+	}
+	u.Quotas = quotas[:min(int64(len(quotas)), s.CLI.Int64("limit"))]
 	if err := s.Out.Print(output.Result{JSON: u, Simple: u.print}); err != nil {
 		return err
 	}
 	if u.Omitted > 0 && s.Out.Format != output.JSONFormat {
 		terminal.Note(s.CLI, "the total includes %s more: raise --limit, or use a longer prefix", humanize.Comma(u.Omitted))
+	}
+	if len(u.Quotas) < len(quotas) {
+		terminal.Note(s.CLI, "more quotas follow: raise --limit, or use a longer prefix")
 	}
 	switch {
 	case string(prefix) == "/" && noteOutsideRoot(s, u.Total):
@@ -281,6 +291,7 @@ type spaceUsage struct {
 	Total    spaceEntry   `json:"total"`
 	Entries  []spaceEntry `json:"entries"`
 	Omitted  int64        `json:"omitted"`
+	Quotas   []top.Limit  `json:"quotas,omitempty"`
 }
 
 type spaceEntry struct {
@@ -305,6 +316,7 @@ func (u spaceUsage) print(p *output.Printer) {
 		row(e, p.Escaped(e.Key))
 	}
 	row(u.Total, "(total)")
+	printQuotas(p, u.Quotas)
 }
 
 func grepCommand() *cli.Command {

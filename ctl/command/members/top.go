@@ -41,7 +41,8 @@ With --json each report is one line.
 
 Rates are per second over the last interval. P50 and P99 are the latencies that 50 %
 and 99 % of the requests, or of the log's fsyncs, did not exceed. BEHIND is the number
-of log entries that a member has not applied yet.
+of log entries that a member has not applied yet. A last table has the quotas and rates,
+and the users that are near their share of leases; without the role root, only your own.
 
 Administrators have more views: the busiest clients, the most written and read prefixes,
 and recent requests of 100 ms or more. In a terminal, a view's first letter selects it.
@@ -170,7 +171,11 @@ func (t *topDisplay) update(ctx context.Context) error {
 func (t *topDisplay) page(height int) (any, []string) {
 	width := terminal.Width(t.CLI.App.Writer)
 	if t.view == membersView {
-		return t.members, t.members.Fit(width)
+		lines := t.members.Fit(width)
+		if height > 0 {
+			height = max(1, height-len(lines))
+		}
+		return t.members, append(lines, t.members.LimitLines(height)...)
 	}
 	return activityPage(t.activity, t.view, width, height)
 }

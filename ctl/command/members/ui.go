@@ -141,7 +141,7 @@ func explainToPage(ctx context.Context, c *cli.Context, err error, disconnection
 		outage = cmp.Or(outage, disconnection)
 	}
 	if outage == "" {
-		return cmdline.Unserved{}.Message(err)
+		return cmdline.Unserved{}.Message(connect.ExplainNoSpace(ctx, c, err))
 	}
 	cause := err
 	for errors.Unwrap(cause) != nil {

@@ -70,6 +70,7 @@ function cluster(o) {
       figure("Alarms", o.alarms ? plural(o.alarms.length, "alarm") : "none", o.alarms ? "fault" : "plain")),
     o.alarms?.map((alarm) => notice(alarm, "fault")),
     card("Members", members(o.members)),
+    o.limits && card("Limits", limits(o.limits)),
     h(".columns", requests.element, latency.element, size.element),
     h(".columns",
       card("Certificates", table(o.certificates, {
@@ -113,3 +114,19 @@ function members(all) {
     "#Disk free": known("free", bytes),
   }, "This member has not joined a cluster yet.");
 }
+
+const maxLimits = 200;
+
+// Those that are reached or near come first.
+const limits = (all) => [
+  table(all.slice(0, maxLimits), {
+    Subject: (l) => h("span.key", l.subject),
+    Kind: (l) => l.kind.replace("_", " "),
+    Member: (l) => l.member || "all",
+    State: (l) => badge(l.state, l.state === "ok" ? "ok" : "warning"),
+    "#Used": (l) => l.used,
+    "#Limit": (l) => l.limit,
+    "#Use": (l) => l.percent,
+  }),
+  all.length > maxLimits && muted(`${count(maxLimits)} of ${count(all.length)} are shown. cleatctl top --once lists all.`),
+];

@@ -35,7 +35,7 @@ var translated = methodSet("/etcdserverpb.KV/", "Range", "RangeStream", "Put", "
 	with("/etcdserverpb.Watch/", "Watch").
 	with("/etcdserverpb.Lease/", "LeaseGrant", "LeaseRevoke", "LeaseKeepAlive", "LeaseTimeToLive").
 	with("/cleat.admin.v1.History/", "Changes").
-	with("/cleat.admin.v1.Browse/", "List", "Usage", "Search").
+	with("/cleat.admin.v1.Browse/", "List", "Usage", "Search", "Quotas").
 	with("/etcdserverpb.Maintenance/", "Alarm").
 	with("/v3lockpb.Lock/", "Lock", "Unlock").
 	with("/v3electionpb.Election/", "Campaign", "Proclaim", "Leader", "Observe", "Resign")
@@ -128,6 +128,8 @@ func (n namespace) addTo(m proto.Message) error {
 	case *admin.ListRequest:
 		r.Prefix, r.Start, r.NamespaceLength = n.add(r.Prefix), n.add(r.Start), uint32(len(n))
 	case *admin.UsageRequest:
+		r.Prefix, r.NamespaceLength = n.add(r.Prefix), uint32(len(n))
+	case *admin.QuotasRequest:
 		r.Prefix, r.NamespaceLength = n.add(r.Prefix), uint32(len(n))
 	case *admin.SearchRequest:
 		r.Prefix, r.NamespaceLength = n.add(r.Prefix), uint32(len(n))
@@ -292,6 +294,10 @@ func appendKeys(keys []*[]byte, response proto.Message) []*[]byte {
 		}
 		if r.Total != nil {
 			keys = append(keys, &r.Total.Key)
+		}
+	case *admin.QuotasResponse:
+		for _, quota := range r.Quotas {
+			keys = append(keys, &quota.Subject)
 		}
 	case *admin.SearchResponse:
 		for _, match := range r.Matches {
