@@ -193,6 +193,24 @@ func (c *caller) localIdentity(ctx context.Context) (state.Identity, error) {
 	return id, nil
 }
 
+// underCurrentRules calls a handler, and again if the rules have changed under it. The state
+// refuses a request that was identified by older rules, and has then changed nothing. etcd leaves
+// the repetition to a client with a password, so any change of a user would fail the requests of
+// all that have a certificate. A JWT keeps its old revision, and its client must log in again.
+func underCurrentRules[P any](ctx context.Context, c call, handle handler[P], request P) (any, error) {
+	for {
+		response, err := handle(ctx, c, request)
+		if !errors.Is(err, auth.ErrOldRevision) && !errors.Is(err, auth.ErrUserEmpty) {
+			return response, err
+		}
+		refused := c.id
+		c.resolve(ctx)
+		if c.err != nil || c.id == refused || ctx.Err() != nil {
+			return nil, err
+		}
+	}
+}
+
 // requireUser is identity for requests that every user may send, but nobody else.
 func (c *caller) requireUser(ctx context.Context) (state.Identity, error) {
 	id, err := c.identity(ctx)

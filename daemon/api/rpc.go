@@ -125,7 +125,7 @@ func unary[R any, P request[R]](to *description, name string, handle handler[P])
 		var response any
 		if err == nil {
 			tracked.Received(bytes)
-			response, err = d.admitRequest(c, tracked, bytes, func() (any, error) { return handle(ctx, c, P(&u.message)) })
+			response, err = d.admitRequest(c, tracked, bytes, func() (any, error) { return underCurrentRules(ctx, c, handle, P(&u.message)) })
 			if err == nil {
 				err = d.countResponse(tracked, P(&u.message), response)
 			}
