@@ -67,7 +67,7 @@ type ReadAccessResponse struct {
 	Limits  *AccessLimits          `protobuf:"bytes,4,opt,name=limits,proto3" json:"limits,omitempty"`
 	// The user that the caller acts as. It is empty for an administrator at a member's socket,
 	// whose rights depend on no user.
-	Caller        []byte `protobuf:"bytes,5,opt,name=caller,proto3" json:"caller,omitempty"`
+	Caller        string `protobuf:"bytes,5,opt,name=caller,proto3" json:"caller,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -130,11 +130,11 @@ func (x *ReadAccessResponse) GetLimits() *AccessLimits {
 	return nil
 }
 
-func (x *ReadAccessResponse) GetCaller() []byte {
+func (x *ReadAccessResponse) GetCaller() string {
 	if x != nil {
 		return x.Caller
 	}
-	return nil
+	return ""
 }
 
 // AccessVersion identifies one state of the access. Enabling authentication with etcd's API does
@@ -193,11 +193,11 @@ func (x *AccessVersion) GetAuthentication() bool {
 
 type ApplyAccessRequest struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	From           *AccessVersion         `protobuf:"bytes,1,opt,name=from,proto3" json:"from,omitempty"`                      // as ReadAccess has returned it
-	Authentication bool                   `protobuf:"varint,2,opt,name=authentication,proto3" json:"authentication,omitempty"` // whether it is on afterwards
-	Users          []*AccessUser          `protobuf:"bytes,3,rep,name=users,proto3" json:"users,omitempty"`                    // to create, replace or delete; sorted by name, each once, like roles
+	From           *AccessVersion         `protobuf:"bytes,1,opt,name=from,proto3" json:"from,omitempty"`                            // as ReadAccess has returned it
+	Authentication *bool                  `protobuf:"varint,2,opt,name=authentication,proto3,oneof" json:"authentication,omitempty"` // absent: it stays on or off
+	Users          []*AccessUser          `protobuf:"bytes,3,rep,name=users,proto3" json:"users,omitempty"`                          // to create, replace or delete; sorted by name, each once, like roles
 	Roles          []*AccessRole          `protobuf:"bytes,4,rep,name=roles,proto3" json:"roles,omitempty"`
-	Limits         *AccessLimits          `protobuf:"bytes,5,opt,name=limits,proto3" json:"limits,omitempty"` // replaces all limits
+	Limits         *AccessLimits          `protobuf:"bytes,5,opt,name=limits,proto3" json:"limits,omitempty"` // replaces all limits; absent: they stay
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -240,8 +240,8 @@ func (x *ApplyAccessRequest) GetFrom() *AccessVersion {
 }
 
 func (x *ApplyAccessRequest) GetAuthentication() bool {
-	if x != nil {
-		return x.Authentication
+	if x != nil && x.Authentication != nil {
+		return *x.Authentication
 	}
 	return false
 }
@@ -315,8 +315,8 @@ func (x *ApplyAccessResponse) GetAuthRevision() uint64 {
 // UserChangePassword sets it.
 type AccessUser struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Roles         []*GrantedRole         `protobuf:"bytes,2,rep,name=roles,proto3" json:"roles,omitempty"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Roles         []string               `protobuf:"bytes,2,rep,name=roles,proto3" json:"roles,omitempty"`
 	Delete        bool                   `protobuf:"varint,3,opt,name=delete,proto3" json:"delete,omitempty"` // only in a request
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -352,14 +352,14 @@ func (*AccessUser) Descriptor() ([]byte, []int) {
 	return file_access_proto_rawDescGZIP(), []int{5}
 }
 
-func (x *AccessUser) GetName() []byte {
+func (x *AccessUser) GetName() string {
 	if x != nil {
 		return x.Name
 	}
-	return nil
+	return ""
 }
 
-func (x *AccessUser) GetRoles() []*GrantedRole {
+func (x *AccessUser) GetRoles() []string {
 	if x != nil {
 		return x.Roles
 	}
@@ -373,53 +373,9 @@ func (x *AccessUser) GetDelete() bool {
 	return false
 }
 
-type GrantedRole struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GrantedRole) Reset() {
-	*x = GrantedRole{}
-	mi := &file_access_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GrantedRole) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GrantedRole) ProtoMessage() {}
-
-func (x *GrantedRole) ProtoReflect() protoreflect.Message {
-	mi := &file_access_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GrantedRole.ProtoReflect.Descriptor instead.
-func (*GrantedRole) Descriptor() ([]byte, []int) {
-	return file_access_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *GrantedRole) GetName() []byte {
-	if x != nil {
-		return x.Name
-	}
-	return nil
-}
-
 type AccessRole struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Permissions   []*AccessPermission    `protobuf:"bytes,2,rep,name=permissions,proto3" json:"permissions,omitempty"`
 	Delete        bool                   `protobuf:"varint,3,opt,name=delete,proto3" json:"delete,omitempty"` // only in a request; no user or rate may name the role afterwards
 	unknownFields protoimpl.UnknownFields
@@ -428,7 +384,7 @@ type AccessRole struct {
 
 func (x *AccessRole) Reset() {
 	*x = AccessRole{}
-	mi := &file_access_proto_msgTypes[7]
+	mi := &file_access_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -440,7 +396,7 @@ func (x *AccessRole) String() string {
 func (*AccessRole) ProtoMessage() {}
 
 func (x *AccessRole) ProtoReflect() protoreflect.Message {
-	mi := &file_access_proto_msgTypes[7]
+	mi := &file_access_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -453,14 +409,14 @@ func (x *AccessRole) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessRole.ProtoReflect.Descriptor instead.
 func (*AccessRole) Descriptor() ([]byte, []int) {
-	return file_access_proto_rawDescGZIP(), []int{7}
+	return file_access_proto_rawDescGZIP(), []int{6}
 }
 
-func (x *AccessRole) GetName() []byte {
+func (x *AccessRole) GetName() string {
 	if x != nil {
 		return x.Name
 	}
-	return nil
+	return ""
 }
 
 func (x *AccessRole) GetPermissions() []*AccessPermission {
@@ -489,7 +445,7 @@ type AccessPermission struct {
 
 func (x *AccessPermission) Reset() {
 	*x = AccessPermission{}
-	mi := &file_access_proto_msgTypes[8]
+	mi := &file_access_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -501,7 +457,7 @@ func (x *AccessPermission) String() string {
 func (*AccessPermission) ProtoMessage() {}
 
 func (x *AccessPermission) ProtoReflect() protoreflect.Message {
-	mi := &file_access_proto_msgTypes[8]
+	mi := &file_access_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -514,7 +470,7 @@ func (x *AccessPermission) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessPermission.ProtoReflect.Descriptor instead.
 func (*AccessPermission) Descriptor() ([]byte, []int) {
-	return file_access_proto_rawDescGZIP(), []int{8}
+	return file_access_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *AccessPermission) GetType() int32 {
@@ -548,7 +504,7 @@ type AccessLimits struct {
 
 func (x *AccessLimits) Reset() {
 	*x = AccessLimits{}
-	mi := &file_access_proto_msgTypes[9]
+	mi := &file_access_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -560,7 +516,7 @@ func (x *AccessLimits) String() string {
 func (*AccessLimits) ProtoMessage() {}
 
 func (x *AccessLimits) ProtoReflect() protoreflect.Message {
-	mi := &file_access_proto_msgTypes[9]
+	mi := &file_access_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -573,7 +529,7 @@ func (x *AccessLimits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessLimits.ProtoReflect.Descriptor instead.
 func (*AccessLimits) Descriptor() ([]byte, []int) {
-	return file_access_proto_rawDescGZIP(), []int{9}
+	return file_access_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *AccessLimits) GetRates() []*RoleRate {
@@ -593,7 +549,7 @@ func (x *AccessLimits) GetQuotas() []*PrefixQuota {
 // RoleRate limits what the users of a role together write in a second, at each member. Zero is no limit.
 type RoleRate struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Role          []byte                 `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"`
+	Role          string                 `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"`
 	Writes        int64                  `protobuf:"varint,2,opt,name=writes,proto3" json:"writes,omitempty"`
 	Bytes         int64                  `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -602,7 +558,7 @@ type RoleRate struct {
 
 func (x *RoleRate) Reset() {
 	*x = RoleRate{}
-	mi := &file_access_proto_msgTypes[10]
+	mi := &file_access_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -614,7 +570,7 @@ func (x *RoleRate) String() string {
 func (*RoleRate) ProtoMessage() {}
 
 func (x *RoleRate) ProtoReflect() protoreflect.Message {
-	mi := &file_access_proto_msgTypes[10]
+	mi := &file_access_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -627,14 +583,14 @@ func (x *RoleRate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleRate.ProtoReflect.Descriptor instead.
 func (*RoleRate) Descriptor() ([]byte, []int) {
-	return file_access_proto_rawDescGZIP(), []int{10}
+	return file_access_proto_rawDescGZIP(), []int{9}
 }
 
-func (x *RoleRate) GetRole() []byte {
+func (x *RoleRate) GetRole() string {
 	if x != nil {
 		return x.Role
 	}
-	return nil
+	return ""
 }
 
 func (x *RoleRate) GetWrites() int64 {
@@ -662,7 +618,7 @@ type PrefixQuota struct {
 
 func (x *PrefixQuota) Reset() {
 	*x = PrefixQuota{}
-	mi := &file_access_proto_msgTypes[11]
+	mi := &file_access_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -674,7 +630,7 @@ func (x *PrefixQuota) String() string {
 func (*PrefixQuota) ProtoMessage() {}
 
 func (x *PrefixQuota) ProtoReflect() protoreflect.Message {
-	mi := &file_access_proto_msgTypes[11]
+	mi := &file_access_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -687,7 +643,7 @@ func (x *PrefixQuota) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrefixQuota.ProtoReflect.Descriptor instead.
 func (*PrefixQuota) Descriptor() ([]byte, []int) {
-	return file_access_proto_rawDescGZIP(), []int{11}
+	return file_access_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *PrefixQuota) GetPrefix() []byte {
@@ -715,28 +671,27 @@ const file_access_proto_rawDesc = "" +
 	"\x05users\x18\x02 \x03(\v2\x1a.cleat.admin.v1.AccessUserR\x05users\x120\n" +
 	"\x05roles\x18\x03 \x03(\v2\x1a.cleat.admin.v1.AccessRoleR\x05roles\x124\n" +
 	"\x06limits\x18\x04 \x01(\v2\x1c.cleat.admin.v1.AccessLimitsR\x06limits\x12\x16\n" +
-	"\x06caller\x18\x05 \x01(\fR\x06caller\"\\\n" +
+	"\x06caller\x18\x05 \x01(\tR\x06caller\"\\\n" +
 	"\rAccessVersion\x12#\n" +
 	"\rauth_revision\x18\x01 \x01(\x04R\fauthRevision\x12&\n" +
-	"\x0eauthentication\x18\x02 \x01(\bR\x0eauthentication\"\x89\x02\n" +
+	"\x0eauthentication\x18\x02 \x01(\bR\x0eauthentication\"\xa1\x02\n" +
 	"\x12ApplyAccessRequest\x121\n" +
-	"\x04from\x18\x01 \x01(\v2\x1d.cleat.admin.v1.AccessVersionR\x04from\x12&\n" +
-	"\x0eauthentication\x18\x02 \x01(\bR\x0eauthentication\x120\n" +
+	"\x04from\x18\x01 \x01(\v2\x1d.cleat.admin.v1.AccessVersionR\x04from\x12+\n" +
+	"\x0eauthentication\x18\x02 \x01(\bH\x00R\x0eauthentication\x88\x01\x01\x120\n" +
 	"\x05users\x18\x03 \x03(\v2\x1a.cleat.admin.v1.AccessUserR\x05users\x120\n" +
 	"\x05roles\x18\x04 \x03(\v2\x1a.cleat.admin.v1.AccessRoleR\x05roles\x124\n" +
-	"\x06limits\x18\x05 \x01(\v2\x1c.cleat.admin.v1.AccessLimitsR\x06limits\":\n" +
+	"\x06limits\x18\x05 \x01(\v2\x1c.cleat.admin.v1.AccessLimitsR\x06limitsB\x11\n" +
+	"\x0f_authentication\":\n" +
 	"\x13ApplyAccessResponse\x12#\n" +
-	"\rauth_revision\x18\x01 \x01(\x04R\fauthRevision\"k\n" +
+	"\rauth_revision\x18\x01 \x01(\x04R\fauthRevision\"N\n" +
 	"\n" +
 	"AccessUser\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\fR\x04name\x121\n" +
-	"\x05roles\x18\x02 \x03(\v2\x1b.cleat.admin.v1.GrantedRoleR\x05roles\x12\x16\n" +
-	"\x06delete\x18\x03 \x01(\bR\x06delete\"!\n" +
-	"\vGrantedRole\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\fR\x04name\"|\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05roles\x18\x02 \x03(\tR\x05roles\x12\x16\n" +
+	"\x06delete\x18\x03 \x01(\bR\x06delete\"|\n" +
 	"\n" +
 	"AccessRole\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\fR\x04name\x12B\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12B\n" +
 	"\vpermissions\x18\x02 \x03(\v2 .cleat.admin.v1.AccessPermissionR\vpermissions\x12\x16\n" +
 	"\x06delete\x18\x03 \x01(\bR\x06delete\"U\n" +
 	"\x10AccessPermission\x12\x12\n" +
@@ -747,7 +702,7 @@ const file_access_proto_rawDesc = "" +
 	"\x05rates\x18\x01 \x03(\v2\x18.cleat.admin.v1.RoleRateR\x05rates\x123\n" +
 	"\x06quotas\x18\x02 \x03(\v2\x1b.cleat.admin.v1.PrefixQuotaR\x06quotas\"L\n" +
 	"\bRoleRate\x12\x12\n" +
-	"\x04role\x18\x01 \x01(\fR\x04role\x12\x16\n" +
+	"\x04role\x18\x01 \x01(\tR\x04role\x12\x16\n" +
 	"\x06writes\x18\x02 \x01(\x03R\x06writes\x12\x14\n" +
 	"\x05bytes\x18\x03 \x01(\x03R\x05bytes\";\n" +
 	"\vPrefixQuota\x12\x16\n" +
@@ -770,7 +725,7 @@ func file_access_proto_rawDescGZIP() []byte {
 	return file_access_proto_rawDescData
 }
 
-var file_access_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_access_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_access_proto_goTypes = []any{
 	(*ReadAccessRequest)(nil),   // 0: cleat.admin.v1.ReadAccessRequest
 	(*ReadAccessResponse)(nil),  // 1: cleat.admin.v1.ReadAccessResponse
@@ -778,35 +733,33 @@ var file_access_proto_goTypes = []any{
 	(*ApplyAccessRequest)(nil),  // 3: cleat.admin.v1.ApplyAccessRequest
 	(*ApplyAccessResponse)(nil), // 4: cleat.admin.v1.ApplyAccessResponse
 	(*AccessUser)(nil),          // 5: cleat.admin.v1.AccessUser
-	(*GrantedRole)(nil),         // 6: cleat.admin.v1.GrantedRole
-	(*AccessRole)(nil),          // 7: cleat.admin.v1.AccessRole
-	(*AccessPermission)(nil),    // 8: cleat.admin.v1.AccessPermission
-	(*AccessLimits)(nil),        // 9: cleat.admin.v1.AccessLimits
-	(*RoleRate)(nil),            // 10: cleat.admin.v1.RoleRate
-	(*PrefixQuota)(nil),         // 11: cleat.admin.v1.PrefixQuota
+	(*AccessRole)(nil),          // 6: cleat.admin.v1.AccessRole
+	(*AccessPermission)(nil),    // 7: cleat.admin.v1.AccessPermission
+	(*AccessLimits)(nil),        // 8: cleat.admin.v1.AccessLimits
+	(*RoleRate)(nil),            // 9: cleat.admin.v1.RoleRate
+	(*PrefixQuota)(nil),         // 10: cleat.admin.v1.PrefixQuota
 }
 var file_access_proto_depIdxs = []int32{
 	2,  // 0: cleat.admin.v1.ReadAccessResponse.version:type_name -> cleat.admin.v1.AccessVersion
 	5,  // 1: cleat.admin.v1.ReadAccessResponse.users:type_name -> cleat.admin.v1.AccessUser
-	7,  // 2: cleat.admin.v1.ReadAccessResponse.roles:type_name -> cleat.admin.v1.AccessRole
-	9,  // 3: cleat.admin.v1.ReadAccessResponse.limits:type_name -> cleat.admin.v1.AccessLimits
+	6,  // 2: cleat.admin.v1.ReadAccessResponse.roles:type_name -> cleat.admin.v1.AccessRole
+	8,  // 3: cleat.admin.v1.ReadAccessResponse.limits:type_name -> cleat.admin.v1.AccessLimits
 	2,  // 4: cleat.admin.v1.ApplyAccessRequest.from:type_name -> cleat.admin.v1.AccessVersion
 	5,  // 5: cleat.admin.v1.ApplyAccessRequest.users:type_name -> cleat.admin.v1.AccessUser
-	7,  // 6: cleat.admin.v1.ApplyAccessRequest.roles:type_name -> cleat.admin.v1.AccessRole
-	9,  // 7: cleat.admin.v1.ApplyAccessRequest.limits:type_name -> cleat.admin.v1.AccessLimits
-	6,  // 8: cleat.admin.v1.AccessUser.roles:type_name -> cleat.admin.v1.GrantedRole
-	8,  // 9: cleat.admin.v1.AccessRole.permissions:type_name -> cleat.admin.v1.AccessPermission
-	10, // 10: cleat.admin.v1.AccessLimits.rates:type_name -> cleat.admin.v1.RoleRate
-	11, // 11: cleat.admin.v1.AccessLimits.quotas:type_name -> cleat.admin.v1.PrefixQuota
-	0,  // 12: cleat.admin.v1.Access.ReadAccess:input_type -> cleat.admin.v1.ReadAccessRequest
-	3,  // 13: cleat.admin.v1.Access.ApplyAccess:input_type -> cleat.admin.v1.ApplyAccessRequest
-	1,  // 14: cleat.admin.v1.Access.ReadAccess:output_type -> cleat.admin.v1.ReadAccessResponse
-	4,  // 15: cleat.admin.v1.Access.ApplyAccess:output_type -> cleat.admin.v1.ApplyAccessResponse
-	14, // [14:16] is the sub-list for method output_type
-	12, // [12:14] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	6,  // 6: cleat.admin.v1.ApplyAccessRequest.roles:type_name -> cleat.admin.v1.AccessRole
+	8,  // 7: cleat.admin.v1.ApplyAccessRequest.limits:type_name -> cleat.admin.v1.AccessLimits
+	7,  // 8: cleat.admin.v1.AccessRole.permissions:type_name -> cleat.admin.v1.AccessPermission
+	9,  // 9: cleat.admin.v1.AccessLimits.rates:type_name -> cleat.admin.v1.RoleRate
+	10, // 10: cleat.admin.v1.AccessLimits.quotas:type_name -> cleat.admin.v1.PrefixQuota
+	0,  // 11: cleat.admin.v1.Access.ReadAccess:input_type -> cleat.admin.v1.ReadAccessRequest
+	3,  // 12: cleat.admin.v1.Access.ApplyAccess:input_type -> cleat.admin.v1.ApplyAccessRequest
+	1,  // 13: cleat.admin.v1.Access.ReadAccess:output_type -> cleat.admin.v1.ReadAccessResponse
+	4,  // 14: cleat.admin.v1.Access.ApplyAccess:output_type -> cleat.admin.v1.ApplyAccessResponse
+	13, // [13:15] is the sub-list for method output_type
+	11, // [11:13] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_access_proto_init() }
@@ -814,13 +767,14 @@ func file_access_proto_init() {
 	if File_access_proto != nil {
 		return
 	}
+	file_access_proto_msgTypes[3].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_access_proto_rawDesc), len(file_access_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   12,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

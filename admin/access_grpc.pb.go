@@ -31,7 +31,7 @@ const (
 //
 // Access reads and changes users, roles, limits and whether authentication is on, all at once.
 // It is served on the Unix socket and to clients, for administrators. Its messages have no
-// passwords or hashes. Names are bytes, because etcd accepts those that are not UTF-8.
+// passwords or hashes.
 type AccessClient interface {
 	// ReadAccess returns everything, linearizably.
 	ReadAccess(ctx context.Context, in *ReadAccessRequest, opts ...grpc.CallOption) (*ReadAccessResponse, error)
@@ -74,7 +74,7 @@ func (c *accessClient) ApplyAccess(ctx context.Context, in *ApplyAccessRequest, 
 //
 // Access reads and changes users, roles, limits and whether authentication is on, all at once.
 // It is served on the Unix socket and to clients, for administrators. Its messages have no
-// passwords or hashes. Names are bytes, because etcd accepts those that are not UTF-8.
+// passwords or hashes.
 type AccessServer interface {
 	// ReadAccess returns everything, linearizably.
 	ReadAccess(context.Context, *ReadAccessRequest) (*ReadAccessResponse, error)

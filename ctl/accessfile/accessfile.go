@@ -79,23 +79,19 @@ func Of(r *admin.ReadAccessResponse) *File {
 	f := newFile()
 	f.Authentication = new(r.GetVersion().GetAuthentication())
 	for _, u := range r.GetUsers() {
-		var roles []string
-		for _, role := range u.GetRoles() {
-			roles = append(roles, string(role.GetName()))
-		}
-		f.Users[string(u.GetName())] = roles
+		f.Users[u.GetName()] = u.GetRoles()
 	}
 	for _, stored := range r.GetRoles() {
 		var role Role
-		if string(stored.GetName()) != Root { // its stored permissions have no effect
+		if stored.GetName() != Root { // its stored permissions have no effect
 			role.Permissions = normalize(stored.GetPermissions())
 		}
-		f.Roles[string(stored.GetName())] = role
+		f.Roles[stored.GetName()] = role
 	}
 	for _, rate := range r.GetLimits().GetRates() {
-		role := f.Roles[string(rate.GetRole())]
+		role := f.Roles[rate.GetRole()]
 		role.Rate = Rate{rate.GetWrites(), rate.GetBytes()}
-		f.Roles[string(rate.GetRole())] = role
+		f.Roles[rate.GetRole()] = role
 	}
 	for _, q := range r.GetLimits().GetQuotas() {
 		f.Quotas[string(q.GetPrefix())] = q.GetBytes()

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/cleatd/cleat/admin"
 	"github.com/cleatd/cleat/ctl/keyfile"
@@ -94,14 +95,15 @@ func (p *Plan) Check() error {
 		}
 	}
 	const addRoot = `add "root: {roles: [root]}" below "users"`
+	_, keepsRoot := p.After.Users[Root]
 	lacksRoot := p.After.Enabled() && !p.After.IsAdmin(Root)
 	switch {
 	case p.prune && f.Len() == 0:
 		return f.errorAt(1, "the file has no user, role or quota, so --prune would delete all: list those that stay")
 	case lacksRoot && f.origin.rootUser != 0:
 		return f.errorAt(f.origin.rootUser, "the user root needs the role root while authentication is on")
-	case lacksRoot && p.Before.IsAdmin(Root):
-		return f.errorAt(1, "--prune would delete the user root, which authentication needs: "+
+	case !keepsRoot && p.Before.IsAdmin(Root):
+		return f.errorAt(1, "--prune would delete the user root: "+
 			"omit --prune if the file has only a part of the cluster's access, or %s", addRoot)
 	case lacksRoot:
 		return f.errorAt(f.origin.authentication, "authentication needs the user root with the role root: %s", addRoot)
@@ -130,18 +132,14 @@ func missing[V any](all, listed map[string]V) (names []string) {
 
 // Request returns the plan as a request to a cluster that is still at a version.
 func (p *Plan) Request(from *admin.AccessVersion) *admin.ApplyAccessRequest {
-	r := &admin.ApplyAccessRequest{From: from, Authentication: p.After.Enabled(), Limits: new(admin.AccessLimits)}
+	r := &admin.ApplyAccessRequest{From: from, Authentication: p.After.Authentication, Limits: new(admin.AccessLimits)}
 	for _, name := range differing(p.Before.Users, p.After.Users, slices.Equal) {
 		roles, stays := p.After.Users[name]
-		user := &admin.AccessUser{Name: []byte(name), Delete: !stays}
-		for _, role := range roles {
-			user.Roles = append(user.Roles, &admin.GrantedRole{Name: []byte(role)})
-		}
-		r.Users = append(r.Users, user)
+		r.Users = append(r.Users, &admin.AccessUser{Name: name, Roles: roles, Delete: !stays})
 	}
 	for _, name := range differing(p.Before.Roles, p.After.Roles, Role.grantsSame) {
 		wanted, stays := p.After.Roles[name]
-		role := &admin.AccessRole{Name: []byte(name), Delete: !stays}
+		role := &admin.AccessRole{Name: name, Delete: !stays}
 		for _, granted := range wanted.Permissions {
 			role.Permissions = append(role.Permissions, &admin.AccessPermission{
 				Type: int32(granted.Allow), Key: []byte(granted.Key), RangeEnd: []byte(granted.End),
@@ -152,7 +150,7 @@ func (p *Plan) Request(from *admin.AccessVersion) *admin.ApplyAccessRequest {
 	for _, name := range slices.Sorted(maps.Keys(p.After.Roles)) {
 		if rate := p.After.Roles[name].Rate; rate != (Rate{}) {
 			r.Limits.Rates = append(r.Limits.Rates,
-				&admin.RoleRate{Role: []byte(name), Writes: rate.Writes, Bytes: rate.Bytes})
+				&admin.RoleRate{Role: name, Writes: rate.Writes, Bytes: rate.Bytes})
 		}
 	}
 	for _, prefix := range slices.Sorted(maps.Keys(p.After.Quotas)) {
@@ -225,3 +223,17 @@ func (r Role) lines() (lines []string) {
 func (r Role) grantsSame(other Role) bool { return slices.Equal(r.Permissions, other.Permissions) }
 
 func (r Role) equal(other Role) bool { return r.grantsSame(other) && r.Rate == other.Rate }
+
+// Patterns returns the file's keys and prefixes that end with *. Whoever has meant a pattern
+// grants or limits none of the keys that it would match.
+func (p *Plan) Patterns() []string {
+	keys := slices.Collect(maps.Keys(p.file.Quotas))
+	for _, role := range p.file.Roles {
+		for _, granted := range role.Permissions {
+			keys = append(keys, granted.Key)
+		}
+	}
+	keys = slices.DeleteFunc(keys, func(key string) bool { return !strings.HasSuffix(key, "*") })
+	slices.Sort(keys)
+	return slices.Compact(keys)
+}

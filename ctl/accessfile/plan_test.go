@@ -24,6 +24,7 @@ func TestPlan_RefusesWithTheLine(t *testing.T) {
 		{team, "{}", true, "f:1: the file has no user, role or quota"},
 		{team, "authentication: false\nusers: {}", true, "f:1: the file has no user, role or quota"},
 		{team, "users:\n  a: {}", true, "f:1: --prune would delete the user root"},
+		{root, "users:\n  a: {}", true, "f:1: --prune would delete the user root"},
 		{team, "users:\n  root: {}", false, "f:2: the user root needs the role root"},
 		{"authentication: false", "users: {}\nauthentication: true", false, "f:2: authentication needs the user root"},
 		{team, quotas, false, "f:1: the cluster would have 1 rates and 1001 quotas"},

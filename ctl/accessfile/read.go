@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode/utf8"
 
 	"go.etcd.io/etcd/api/v3/authpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -21,8 +22,8 @@ import (
 	"github.com/cleatd/cleat/internal/usertext"
 )
 
-// encodedNames precedes the name of a section whose names are in base64, which JSON needs for
-// those that are not UTF-8.
+// encodedNames precedes "quotas" in the name of a section whose prefixes are in base64, which
+// JSON needs for those that are not UTF-8.
 const encodedNames = "base64_"
 
 // Read reads YAML or JSON. A mistake is a [keyfile.Error] with the given name.
@@ -50,8 +51,7 @@ func (p *parser) document(root *yaml.Node) error {
 	sections := map[string]func(name string, line int, value *yaml.Node) error{
 		"users": p.user, "roles": p.role, "quotas": p.quota,
 	}
-	given, err := fields(root, "an access file", known,
-		encodedNames+"users", encodedNames+"roles", encodedNames+"quotas")
+	given, err := fields(root, "an access file", known, encodedNames+"quotas")
 	if err != nil {
 		return err
 	}
@@ -93,9 +93,6 @@ func (p *parser) section(section string, encoded bool, n *yaml.Node, read func(s
 		if err == nil && encoded {
 			name, err = keyfile.DecodeBase64(pair[0])
 		}
-		if err == nil && kind == "quota" {
-			err = checkPrefix(pair[0])
-		}
 		switch first := p.lines[[2]string{kind, name}]; {
 		case err != nil:
 			return err
@@ -104,6 +101,8 @@ func (p *parser) section(section string, encoded bool, n *yaml.Node, read func(s
 				"a quota needs a prefix: the setting quota-backend-bytes limits all keys together")
 		case name == "":
 			return keyfile.ErrorAt(line, "a %s needs a name", kind)
+		case kind != "quota" && !utf8.ValidString(name):
+			return keyfile.ErrorAt(line, "the name of %s %.200q is not UTF-8", kind, name)
 		case first != 0:
 			return keyfile.ErrorAt(line, "duplicate %s %.200q, first in line %d", kind, name, first)
 		}
@@ -130,6 +129,9 @@ func (p *parser) user(name string, line int, n *yaml.Node) error {
 		role, err := text(item, "the name of a role")
 		if err != nil {
 			return err
+		}
+		if !utf8.ValidString(role) {
+			return keyfile.ErrorAt(item.Line, "the name of role %.200q is not UTF-8", role)
 		}
 		if seen[role] {
 			return keyfile.ErrorAt(item.Line, "user %.200q has the role %.200q twice", name, role)
@@ -202,7 +204,6 @@ func permission(n *yaml.Node) (p Permission, err error) {
 		err = keyfile.ErrorAt(given["allow"].Line, "allow is %.40q: write read, write or readwrite", values["allow"])
 	case rangeFields == 1 && given["prefix"] != nil:
 		p.Key, p.End = cmp.Or(values["prefix"], lowestKey), clientv3.GetPrefixRangeEnd(values["prefix"])
-		err = checkPrefix(given["prefix"])
 	case rangeFields == 1 && given["key"] != nil:
 		p.Key = values["key"]
 		if p.Key == "" {
@@ -345,13 +346,4 @@ func text(n *yaml.Node, what string) (string, error) {
 		return "", keyfile.ErrorAt(n.Line, "%.400v", err)
 	}
 	return value, nil
-}
-
-// checkPrefix refuses a pattern, which would grant or limit none of the keys that it was meant for.
-func checkPrefix(n *yaml.Node) error {
-	if n.Style != 0 || !strings.HasSuffix(n.Value, "*") {
-		return nil
-	}
-	return keyfile.ErrorAt(n.Line, "a prefix is not a pattern: write %.200s, or quote it if the keys have the *",
-		strings.TrimRight(n.Value, "*"))
 }

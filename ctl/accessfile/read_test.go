@@ -92,7 +92,8 @@ func TestRead_NamesTheLineOfAMistake(t *testing.T) {
 		{"users:\n  “a”: {}", `f:2: the name "“a”" has the character`},
 		{"users:\n  a:\n    password: secret", "f:3: an access file has no passwords"},
 		{"users:\n  a: &x {}\n  b: *x", "f:3: unsupported anchor or alias"},
-		{"{\"users\": {\"a\": {}},\n\"base64_users\": {\"YQ==\": {}}}", `f:2: duplicate user "a", first in line 1`},
+		{`{"quotas": {"a": 1},` + "\n" + `"base64_quotas": {"YQ==": 1}}`, `f:2: duplicate quota "a", first in line 1`},
+		{"roles:\n  !!binary /w==: {}", `f:2: the name of role "\xff" is not UTF-8`},
 		{"{\"users\": {\"a\": {\n\"role\": []}}}", `f:2: unknown field "role"`},
 		{"roles:\n  root:\n    permissions: [{allow: read, key: k}]", "f:3: the role root permits everything"},
 		{permission("{prefix: /a/}"), `f:4: a permission needs "allow"`},
@@ -102,7 +103,6 @@ func TestRead_NamesTheLineOfAMistake(t *testing.T) {
 		{permission("{allow: read, prefix: a, key: a}"), "f:4: a permission needs one range"},
 		{permission("{allow: read, prefix: a, to: b}"), "f:4: a permission needs one range"},
 		{permission("{allow: read, prefix: }"), "f:4: prefix is missing"},
-		{permission("{allow: read, prefix: /a/*}"), "f:4: a prefix is not a pattern: write /a/,"},
 		{permission(`{allow: read, key: ""}`), "f:4: a key is not empty"},
 		{permission("{allow: read, from: b, to: b}"), `f:4: the range from "b" to "b" has no key`},
 		{permission(`{allow: read, from: b, to: "\0"}`), "f:4: the range from"},
@@ -114,7 +114,6 @@ func TestRead_NamesTheLineOfAMistake(t *testing.T) {
 		{"roles:\n  r:\n    rate: {writes: 1.000}", `f:3: "1.000" is not a whole number`},
 		{"quotas:\n  /a/: 2G", `f:2: "2G" may mean two sizes`},
 		{"quotas:\n  /a/: 99999999999999999999", "f:2: 99999999999999999999 is out of range"},
-		{"quotas:\n  /a/*: 1GB", "f:2: a prefix is not a pattern"},
 		{"quotas:\n  '': 1GB", "f:2: a quota needs a prefix"},
 		{many("quotas:", "\n  /%d/: 1GB"), "f:1002: at most 1000 prefixes"},
 		{many("roles:", "\n  r%d: {rate: {writes: 1}}"), "f:1002: at most 1000 roles"},
@@ -129,11 +128,11 @@ func TestOf_NormalizesWhatEtcdMayHaveStored(t *testing.T) {
 		return &admin.AccessPermission{Type: kind, Key: []byte(key), RangeEnd: []byte(end)}
 	}
 	f := Of(&admin.ReadAccessResponse{Roles: []*admin.AccessRole{
-		{Name: []byte("old"), Permissions: []*admin.AccessPermission{
+		{Name: "old", Permissions: []*admin.AccessPermission{
 			stored(0, "", "\x00"), stored(2, "", ""), stored(0, "a", "c"), stored(0, "a", ""), stored(1, "a", "c"),
 			stored(0, "a", ""), stored(2, "c", "b"), stored(7, "d", ""),
 		}},
-		{Name: []byte("root"), Permissions: []*admin.AccessPermission{stored(0, "a", "")}},
+		{Name: "root", Permissions: []*admin.AccessPermission{stored(0, "a", "")}},
 	}})
 	const want = `authentication: false
 roles:
@@ -156,7 +155,7 @@ roles:
 func FuzzRead(f *testing.F) {
 	f.Add(team)
 	f.Add(string(mustRead(f, team).JSON()))
-	f.Add("users:\n  !!binary /w==: {roles: [\"a,b\", 'no', !!binary /g==]}\nquotas: {\"\\0\\n\": 7}")
+	f.Add("users:\n  a: {roles: [\"a,b\", 'no']}\nquotas: {\"\\0\\n\": 7, !!binary /w==: 1}")
 	f.Fuzz(func(t *testing.T, text string) {
 		file, err := Read("f", strings.NewReader(text))
 		if err != nil || file.Len() == 0 {

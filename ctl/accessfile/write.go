@@ -102,26 +102,20 @@ func (r Rate) String() string {
 }
 
 // JSON returns the file as JSON. A value that is not UTF-8 is an object {"base64": ...}, and such
-// a name is encoded and listed in "base64_users", "base64_roles" or "base64_quotas".
+// a quota's prefix is encoded and listed in "base64_quotas".
 func (f *File) JSON() []byte {
 	var document struct {
 		Authentication *bool          `json:"authentication,omitempty"`
 		Users          map[string]any `json:"users,omitempty"`
-		Base64Users    map[string]any `json:"base64_users,omitempty"`
 		Roles          map[string]any `json:"roles,omitempty"`
-		Base64Roles    map[string]any `json:"base64_roles,omitempty"`
 		Quotas         map[string]any `json:"quotas,omitempty"`
 		Base64Quotas   map[string]any `json:"base64_quotas,omitempty"`
 	}
 	document.Authentication = f.Authentication
-	document.Users, document.Base64Users = jsonSection(f.Users, func(roles []string) any {
-		names := make([]any, len(roles))
-		for i, role := range roles {
-			names[i] = keyfile.JSONValue(role)
-		}
-		return map[string]any{"roles": names}
+	document.Users, _ = jsonSection(f.Users, func(roles []string) any { // names are UTF-8
+		return map[string]any{"roles": append([]string{}, roles...)}
 	})
-	document.Roles, document.Base64Roles = jsonSection(f.Roles, Role.json)
+	document.Roles, _ = jsonSection(f.Roles, Role.json)
 	document.Quotas, document.Base64Quotas = jsonSection(f.Quotas, func(n int64) any { return usertext.FormatSize(n) })
 	var out bytes.Buffer
 	encoder := json.NewEncoder(&out)

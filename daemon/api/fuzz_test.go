@@ -127,8 +127,8 @@ func requests() map[string]proto.Message {
 	all[admin.Access_ReadAccess_FullMethodName] = &admin.ReadAccessRequest{}
 	all[admin.Access_ApplyAccess_FullMethodName] = &admin.ApplyAccessRequest{
 		From:   &admin.AccessVersion{AuthRevision: 1},
-		Users:  []*admin.AccessUser{{Name: []byte("a"), Roles: []*admin.GrantedRole{{Name: []byte("a")}}}},
-		Roles:  []*admin.AccessRole{{Name: []byte("a"), Permissions: []*admin.AccessPermission{{Key: []byte("a")}}}},
+		Users:  []*admin.AccessUser{{Name: "a", Roles: []string{"a"}}},
+		Roles:  []*admin.AccessRole{{Name: "a", Permissions: []*admin.AccessPermission{{Key: []byte("a")}}}},
 		Limits: &admin.AccessLimits{Quotas: []*admin.PrefixQuota{{Prefix: []byte("z"), Bytes: 1 << 30}}},
 	}
 	all[admin.Source_Limits_FullMethodName] = &admin.SourceLimitsRequest{Leases: []int64{1, 0}}

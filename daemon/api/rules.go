@@ -3,15 +3,18 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"go.etcd.io/etcd/api/v3/authpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/daemon/api/accesslog"
 	"github.com/cleatd/cleat/internal/auth"
 	"github.com/cleatd/cleat/internal/state"
 )
@@ -24,6 +27,7 @@ var errAccessChanged = status.Error(codes.Aborted,
 
 type accessServer struct {
 	*replica
+	recorder *recorder
 }
 
 func (s *accessServer) describe(d *description) {
@@ -41,7 +45,7 @@ func (s *accessServer) readAccess(ctx context.Context, c call, _ *admin.ReadAcce
 	}
 	response := accessResponse(c.rules.Content())
 	if !id.Root {
-		response.Caller = []byte(id.Name)
+		response.Caller = id.Name
 	}
 	return response, nil
 }
@@ -61,20 +65,41 @@ func (s *accessServer) applyAccess(ctx context.Context, c call, r *admin.ApplyAc
 			"and the cluster has %d: upgrade all members; cleatctl status shows their versions",
 			state.AccessFormat, format)
 	}
-	delta := deltaOf(r)
+	if r.From.GetAuthRevision() != c.rules.Revision || r.From.GetAuthentication() != c.rules.Enabled {
+		return nil, errAccessChanged
+	}
+	delta := deltaOf(r, c.rules)
 	if err := delta.Check(); err != nil {
 		return nil, status.Errorf(codes.InvalidArgument, "cleat: %v", err)
 	}
-	command := state.AccessCommand(id, r.From.GetAuthRevision(), r.From.GetAuthentication(), delta)
+	command := state.AccessCommand(id, c.rules.Revision, c.rules.Enabled, delta)
 	reply, err := s.propose(ctx, c, command)
 	if errors.Is(err, state.ErrConflict) {
 		return nil, errAccessChanged
 	}
+	s.recordGrants(c, delta, err)
 	if err != nil {
 		return nil, err
 	}
 	revision, err := state.AccessRevision(reply)
 	return &admin.ApplyAccessResponse{AuthRevision: revision}, err
+}
+
+// recordGrants gives the access log all that the changed users and roles have afterwards.
+func (s *accessServer) recordGrants(c call, d auth.Delta, err error) {
+	record := func(name string, g accesslog.Grant) {
+		s.recorder.record(c, &accesslog.Access{Call: "ApplyAccess", Write: true, Name: name, Grant: g}, err)
+	}
+	for _, u := range d.Users {
+		for _, role := range u.Roles {
+			record(u.Name, accesslog.Grant{Role: role})
+		}
+	}
+	for _, role := range d.Roles {
+		for _, p := range role.Permissions {
+			record(role.Name, accesslog.Grant{Permission: p.Type.String(), Range: &accesslog.Range{Key: p.Key, End: p.End}})
+		}
+	}
 }
 
 func accessResponse(c auth.Content) *admin.ReadAccessResponse {
@@ -83,14 +108,10 @@ func accessResponse(c auth.Content) *admin.ReadAccessResponse {
 		Limits:  new(admin.AccessLimits),
 	}
 	for _, u := range c.Users {
-		user := &admin.AccessUser{Name: []byte(u.Name)}
-		for _, role := range u.Roles {
-			user.Roles = append(user.Roles, &admin.GrantedRole{Name: []byte(role)})
-		}
-		r.Users = append(r.Users, user)
+		r.Users = append(r.Users, &admin.AccessUser{Name: u.Name, Roles: u.Roles})
 	}
 	for _, stored := range c.Roles {
-		role := &admin.AccessRole{Name: []byte(stored.Name)}
+		role := &admin.AccessRole{Name: stored.Name}
 		for _, p := range stored.Permissions {
 			role.Permissions = append(role.Permissions,
 				&admin.AccessPermission{Type: int32(p.Type), Key: p.Key, RangeEnd: p.End})
@@ -99,7 +120,7 @@ func accessResponse(c auth.Content) *admin.ReadAccessResponse {
 	}
 	for _, rate := range c.Limits.Rates {
 		r.Limits.Rates = append(r.Limits.Rates,
-			&admin.RoleRate{Role: []byte(rate.Role), Writes: rate.Writes, Bytes: rate.Bytes})
+			&admin.RoleRate{Role: rate.Role, Writes: rate.Writes, Bytes: rate.Bytes})
 	}
 	for _, q := range c.Limits.Quotas {
 		r.Limits.Quotas = append(r.Limits.Quotas, &admin.PrefixQuota{Prefix: []byte(q.Prefix), Bytes: q.Bytes})
@@ -107,13 +128,14 @@ func accessResponse(c auth.Content) *admin.ReadAccessResponse {
 	return r
 }
 
-func deltaOf(r *admin.ApplyAccessRequest) auth.Delta {
-	d := auth.Delta{Enabled: r.Authentication}
+// deltaOf keeps what the request omits as the rules have it.
+func deltaOf(r *admin.ApplyAccessRequest, rules *auth.Rules) auth.Delta {
+	d := auth.Delta{Enabled: *cmp.Or(r.Authentication, &rules.Enabled)}
+	if r.Limits == nil {
+		d.Limits = rules.Limits
+	}
 	for _, given := range r.Users {
-		u := auth.User{Name: string(given.Name)}
-		for _, role := range given.Roles {
-			u.Roles = append(u.Roles, string(role.Name))
-		}
+		u := auth.User{Name: given.Name, Roles: given.Roles}
 		if given.Delete {
 			d.DeletedUsers = append(d.DeletedUsers, u.Name)
 		} else {
@@ -121,7 +143,7 @@ func deltaOf(r *admin.ApplyAccessRequest) auth.Delta {
 		}
 	}
 	for _, given := range r.Roles {
-		role := auth.Role{Name: string(given.Name)}
+		role := auth.Role{Name: given.Name}
 		for _, p := range given.Permissions {
 			kind := authpb.Permission_Type(p.Type)
 			role.Permissions = append(role.Permissions, auth.Permission{Key: p.Key, End: p.RangeEnd, Type: kind})
@@ -134,7 +156,7 @@ func deltaOf(r *admin.ApplyAccessRequest) auth.Delta {
 	}
 	for _, rate := range r.Limits.GetRates() {
 		d.Limits.Rates = append(d.Limits.Rates,
-			auth.Rate{Role: string(rate.Role), Writes: rate.Writes, Bytes: rate.Bytes})
+			auth.Rate{Role: rate.Role, Writes: rate.Writes, Bytes: rate.Bytes})
 	}
 	for _, q := range r.Limits.GetQuotas() {
 		d.Limits.Quotas = append(d.Limits.Quotas, auth.Quota{Prefix: string(q.Prefix), Bytes: q.Bytes})
@@ -145,15 +167,15 @@ func deltaOf(r *admin.ApplyAccessRequest) auth.Delta {
 // describeDelta names what a request changes, for the logs, and without keys. The counts come
 // first, because the logs shorten the text.
 func describeDelta(r *admin.ApplyAccessRequest) string {
-	text := fmt.Appendf(nil, "authentication=%t users=%d roles=%d rates=%d quotas=%d",
-		r.Authentication, len(r.Users), len(r.Roles), len(r.Limits.GetRates()), len(r.Limits.GetQuotas()))
+	var text []byte
+	if r.Authentication != nil && *r.Authentication != r.From.GetAuthentication() {
+		text = fmt.Appendf(text, "authentication=%t ", *r.Authentication)
+	}
+	text = fmt.Appendf(text, "users=%d roles=%d rates=%d quotas=%d",
+		len(r.Users), len(r.Roles), len(r.Limits.GetRates()), len(r.Limits.GetQuotas()))
 	sign := map[bool]string{false: "+", true: "-"}
 	for _, u := range r.Users {
-		text = fmt.Appendf(text, " %suser:%s", sign[u.Delete], u.Name)
-		separator := "="
-		for _, role := range u.Roles {
-			text, separator = append(append(text, separator...), role.Name...), ","
-		}
+		text = fmt.Appendf(text, " %suser:%s=%s", sign[u.Delete], u.Name, strings.Join(u.Roles, ","))
 	}
 	for _, role := range r.Roles {
 		text = fmt.Appendf(text, " %srole:%s", sign[role.Delete], role.Name)

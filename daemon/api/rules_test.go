@@ -3,19 +3,25 @@
 package api
 
 import (
+	"errors"
+	"fmt"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/admin"
+	"github.com/cleatd/cleat/internal/auth"
 	"github.com/cleatd/cleat/internal/state"
 	"github.com/cleatd/cleat/kv"
 )
 
-// changeAccess applies a request to the current version, and leaves authentication as it is.
+// changeAccess applies a request to the current version.
 func (s *testServer) changeAccess(t testing.TB, r *admin.ApplyAccessRequest) error {
 	t.Helper()
 	client := admin.NewAccessClient(s.dial(t))
@@ -23,15 +29,15 @@ func (s *testServer) changeAccess(t testing.TB, r *admin.ApplyAccessRequest) err
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.From, r.Authentication = now.Version, now.Version.Authentication
+	r.From = now.Version
 	_, err = client.ApplyAccess(t.Context(), r)
 	return err
 }
 
 func TestApplyAccess_CancelsTheWatchersThatLoseTheirPermission(t *testing.T) {
-	alice := []byte("alice")
+	const alice = "alice"
 	for name, change := range map[string]*admin.ApplyAccessRequest{
-		"the role is emptied": {Roles: []*admin.AccessRole{{Name: []byte("writer")}}},
+		"the role is emptied": {Roles: []*admin.AccessRole{{Name: "writer"}}},
 		"the role is revoked": {Users: []*admin.AccessUser{{Name: alice}}},
 		"the user is deleted": {Users: []*admin.AccessUser{{Name: alice, Delete: true}}},
 	} {
@@ -54,20 +60,57 @@ func TestApplyAccess_KeepsWhatBothVersionsGrant(t *testing.T) {
 	w := s.watchAs(t, s.asAlice(t))
 	w.create(key("a"))
 	wantStatus(t, "rename the role", s.changeAccess(t, &admin.ApplyAccessRequest{
-		Users: []*admin.AccessUser{{Name: []byte("alice"), Roles: []*admin.GrantedRole{{Name: []byte("reader")}}}},
+		Users: []*admin.AccessUser{{Name: "alice", Roles: []string{"reader"}}},
 		Roles: []*admin.AccessRole{
-			{Name: []byte("reader"), Permissions: []*admin.AccessPermission{{Key: []byte("a")}}},
-			{Name: []byte("writer"), Delete: true},
+			{Name: "reader", Permissions: []*admin.AccessPermission{{Key: []byte("a")}}},
+			{Name: "writer", Delete: true},
 		},
 	}), nil)
 	s.putAsRoot(t, "a", "1")
 	if r := w.receive(); r.Canceled || len(r.Events) != 1 {
 		t.Errorf("got %v", r)
 	}
-	const want = "authentication=true users=1 roles=2 rates=0 quotas=0 +user:alice=reader +role:reader -role:writer"
+	const want = "users=1 roles=2 rates=0 quotas=0 +user:alice=reader +role:reader -role:writer"
 	if s.logged(want) != 1 {
 		t.Errorf("the log lacks the change:\n%s", s.logs)
 	}
+}
+
+func TestApplyAccess_KeepsWhatTheRequestOmits(t *testing.T) {
+	s := startServer(t, nil)
+	s.enableAuth(t)
+	quota := auth.Limits{Quotas: []auth.Quota{{Prefix: "a", Bytes: 1}}}
+	s.limitTeams(t, quota)
+	wantStatus(t, "apply", s.changeAccess(t, &admin.ApplyAccessRequest{Users: []*admin.AccessUser{{Name: "bob"}}}), nil)
+	if rules := s.config.Machine.Rules(); !rules.Enabled || !rules.Limits.Equal(quota) {
+		t.Errorf("authentication %t, limits %v", rules.Enabled, rules.Limits)
+	}
+}
+
+// Requests are in flight when the rules change, and etcd's client repeats none for a certificate.
+func TestApplyAccess_FailsNoRequestOfAnotherTeam(t *testing.T) {
+	s := startServer(t, nil)
+	s.enableAuth(t)
+	keys, alice := pb.NewKVClient(s.dial(t)), s.asAlice(t)
+	var clients sync.WaitGroup
+	var done atomic.Bool
+	for range 8 {
+		clients.Go(func() {
+			for !done.Load() {
+				_, putErr := keys.Put(alice, &pb.PutRequest{Key: []byte("a")})
+				_, getErr := keys.Range(alice, &pb.RangeRequest{Key: []byte("a")})
+				if err := errors.Join(putErr, getErr); err != nil {
+					t.Error(err)
+					return
+				}
+			}
+		})
+	}
+	for i := range 50 {
+		wantStatus(t, "apply", s.changeAccess(t, &admin.ApplyAccessRequest{Users: []*admin.AccessUser{{Name: fmt.Sprint(i)}}}), nil)
+	}
+	done.Store(true)
+	clients.Wait()
 }
 
 func TestApplyAccess_RefusesWithAReason(t *testing.T) {

@@ -54,7 +54,7 @@ func (s *Server) newServices(m *metrics, alarms *alarmSources) services {
 		history:     &historyServer{r},
 		browse:      &browseServer{r, s.teams.quotas.Use},
 		source:      &sourceServer{r},
-		access:      &accessServer{r},
+		access:      &accessServer{r, s.recorder},
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"slices"
+	"unicode/utf8"
 
 	"go.etcd.io/etcd/api/v3/authpb"
 )
@@ -43,6 +44,8 @@ func (d Delta) Check() error {
 		return ErrUserEmpty
 	case slices.Contains(roles, "") || slices.Contains(d.DeletedRoles, ""):
 		return ErrRoleEmpty
+	case slices.ContainsFunc(slices.Concat(users, roles), func(name string) bool { return !utf8.ValidString(name) }):
+		return fmt.Errorf("%w: a name is not UTF-8", ErrManagement) // etcd's API and snapshots could not carry it
 	case !disjoint(users, d.DeletedUsers) || !disjoint(roles, d.DeletedRoles):
 		return fmt.Errorf("%w: users or roles are not sorted, or one is repeated", ErrManagement)
 	}

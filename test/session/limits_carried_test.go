@@ -68,13 +68,13 @@ func (c *carriedTeam) limit(t testing.TB, m member, quota int64) {
 	t.Helper()
 	m.ctl(t, "role add root") // it may exist
 	c.limits = &admin.AccessLimits{
-		Rates:  []*admin.RoleRate{{Role: []byte("root"), Writes: 1}, {Role: []byte("team"), Writes: 1}},
+		Rates:  []*admin.RoleRate{{Role: "root", Writes: 1}, {Role: "team", Writes: 1}},
 		Quotas: []*admin.PrefixQuota{{Prefix: []byte("/team/"), Bytes: quota}},
 	}
 	access := admin.NewAccessClient(m.Client(t).ActiveConnection())
 	read, err := access.ReadAccess(t.Context(), new(admin.ReadAccessRequest))
 	if err == nil {
-		change := &admin.ApplyAccessRequest{From: read.Version, Authentication: true, Limits: c.limits}
+		change := &admin.ApplyAccessRequest{From: read.Version, Authentication: new(true), Limits: c.limits}
 		_, err = access.ApplyAccess(t.Context(), change)
 	}
 	if err != nil {

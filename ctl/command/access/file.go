@@ -157,7 +157,7 @@ passwords, and a new one has none until cleatctl user passwd sets it.
 
 The command first names the connected clients that the change would shut out. If there
 are any, it asks on a terminal. It needs an answer or --yes before it prunes most of the
-access, or takes the role root from your own user.
+access, turns authentication off, or takes the role root from your own user.
 
 Examples:
   cleatctl access apply shop.yaml
@@ -191,7 +191,7 @@ func accessApply(s *connect.Session, p *accessfile.Plan, stored *admin.ReadAcces
 	noteRemaining(s.CLI, p)
 	report := accessReport{Counts: countChanges(p.Changes), Changes: append([]accessfile.Change{}, p.Changes...)}
 	if len(p.Changes) > 0 {
-		err = confirmPlan(s, p, string(stored.GetCaller()))
+		err = confirmPlan(s, p, stored.GetCaller())
 	}
 	if len(p.Changes) > 0 && err == nil && !s.CLI.Bool("dry-run") {
 		report.AuthRevision, err = sendPlan(s, p.Request(stored.GetVersion()))
@@ -255,7 +255,8 @@ func sendPlan(s *connect.Session, r *admin.ApplyAccessRequest) (revision uint64,
 	switch code := cmdline.ErrorCode(err); {
 	case err == nil:
 		return response.GetAuthRevision(), nil
-	case errors.Is(cmdline.EtcdError(err), rpctypes.ErrRequestTooLarge), code == codes.ResourceExhausted:
+	case errors.Is(cmdline.EtcdError(err), rpctypes.ErrRequestTooLarge),
+		code == codes.ResourceExhausted && strings.Contains(err.Error(), "larger than max"): // gRPC's own limit
 		return 0, cmdline.Explained(fmt.Errorf("nothing was changed: the change is one request of %s: %w: "+
 			"apply it in parts, or raise max-request-bytes on all members",
 			terminal.FormatBytes(int64(proto.Size(r))), err))
@@ -268,14 +269,20 @@ func sendPlan(s *connect.Session, r *admin.ApplyAccessRequest) (revision uint64,
 }
 
 // confirmPlan warns of what may be a mistake, and asks once. A script needs --yes only for what
-// it could not undo: the passwords of deleted users, and its own rights.
+// it could not undo, or what would leave keys without their protection.
 func confirmPlan(s *connect.Session, p *accessfile.Plan, caller string) error {
 	shutsOut := warnOfPlan(s, p)
 	var risks []string
 	if deleted := countChanges(p.Changes).Deleted; 2*deleted > p.Before.Len() {
 		risks = append(risks, fmt.Sprintf("deletes %d of %d users, roles and quotas", deleted, p.Before.Len()))
 	}
-	if caller != "" && p.After.Enabled() && !p.After.IsAdmin(caller) {
+	if p.Before.Enabled() && !p.After.Enabled() {
+		risks = append(risks, "turns authentication off, so that every client may read and write all keys")
+	}
+	if patterns := p.Patterns(); len(patterns) > 0 {
+		risks = append(risks, "takes the * in "+plan.QuoteKeys(patterns)+" as a character of the keys, not as a pattern")
+	}
+	if caller != "" && (p.After.Enabled() || p.Before.IsAdmin(caller)) && !p.After.IsAdmin(caller) {
 		risks = append(risks,
 			fmt.Sprintf("leaves your user %q without the role root, so that you cannot undo it", caller))
 	}
@@ -308,7 +315,7 @@ func noteRemaining(c *cli.Context, p *accessfile.Plan) {
 	if len(parts) > 0 {
 		terminal.Note(c, "kept what the file does not have, which --prune would delete: %s", strings.Join(parts, "; "))
 	}
-	if !p.After.Enabled() && len(p.Changes) > 0 {
+	if !p.Before.Enabled() && !p.After.Enabled() && len(p.Changes) > 0 {
 		terminal.Note(c, `every client may read and write all keys until the file has "authentication: true"`)
 	}
 }

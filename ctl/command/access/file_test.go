@@ -113,13 +113,15 @@ added quota /shop/
 		`{"added":0,"changed":0,"deleted":1,"changes":[`+deletion+`],"auth_revision":4}`+"\n")
 }
 
-func TestAccessApply_PruneOfAPartChangesNothing(t *testing.T) {
+func TestAccessApply_LikelyMistakesChangeNothing(t *testing.T) {
 	c := startAccessCluster(t)
 	c.run(cmdline.ExitOK, "apply", shopFile)
 	c.refuses(cmdline.ExitFailed, "apply --prune --yes", "\n", "access.yaml:1: the file is empty")
 	c.refuses(cmdline.ExitFailed, "apply --prune --yes", "users: {other: {}}", "would delete the user root")
 	c.refuses(cmdline.ExitFailed, "apply --prune", "users: {root: {roles: [root]}}",
 		"deletes 3 of 4 users, roles and quotas")
+	c.refuses(cmdline.ExitFailed, "apply", "authentication: false", "turns authentication off")
+	c.refuses(cmdline.ExitFailed, "apply", `{"quotas": {"/a/*": 1}}`, "not as a pattern")
 	c.refuses(cmdline.ExitFailed, "export --out "+c.path, "", "exists and may have edits")
 	c.prints("export", "", shopFile)
 }
@@ -167,11 +169,12 @@ func randomAccess(random *rand.Rand) *accessfile.File {
 			allow := authpb.Permission_Type(random.IntN(3))
 			role.Permissions = append(role.Permissions, accessfile.Permission{Key: key, End: end, Allow: allow})
 		}
-		f.Roles[text()] = role
+		f.Roles[strings.ToValidUTF8(text(), "?")] = role
 	}
 	for range random.IntN(12) {
 		roles := slices.Sorted(maps.Keys(f.Roles))
-		f.Users[text()] = slices.DeleteFunc(roles, func(string) bool { return random.IntN(3) > 0 })
+		name := strings.ToValidUTF8(text(), "?")
+		f.Users[name] = slices.DeleteFunc(roles, func(string) bool { return random.IntN(3) > 0 })
 		f.Quotas[text()] = size()
 	}
 	f.Users["root"] = []string{"root"}
@@ -182,7 +185,7 @@ func TestAccessApply_GivesExactlyTheFile(t *testing.T) {
 	c, random := startAccessCluster(t), rand.New(rand.NewPCG(101, 1))
 	want := randomAccess(random)
 	want.Authentication = new(false)
-	c.run(cmdline.ExitOK, "apply", string(want.YAML()))
+	c.run(cmdline.ExitOK, "apply --yes", string(want.YAML()))
 	for round := range 60 {
 		f, prune := randomAccess(random), random.IntN(2) == 0
 		if prune {

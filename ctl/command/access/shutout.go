@@ -70,10 +70,11 @@ func warnOfPlan(s *connect.Session, p *accessfile.Plan) (warned bool) {
 			})
 		},
 		why: func(user string, wildcard bool) (string, error) {
-			if p.Before.Enabled() && standingIn(p.Before, user).whyShutOut(user, wildcard) != "" {
+			before := standingIn(p.Before, user)
+			if p.Before.Enabled() && !before.hasPermission && before.whyShutOut(user, wildcard) != "" {
 				return "", nil // it is shut out already
 			}
-			if _, stays := p.After.Users[user]; !stays && standingIn(p.Before, user).exists {
+			if _, stays := p.After.Users[user]; !stays && before.exists {
 				return fmt.Sprintf("their user %q is deleted", user), nil
 			}
 			return standingIn(p.After, user).whyShutOut(user, wildcard), nil

@@ -107,13 +107,13 @@ type fakeAccess struct {
 
 func (f fakeAccess) ReadAccess(context.Context, *admin.ReadAccessRequest) (*admin.ReadAccessResponse, error) {
 	user := func(name string) *admin.AccessUser {
-		return &admin.AccessUser{Name: []byte(name), Roles: []*admin.GrantedRole{{Name: []byte(name)}}}
+		return &admin.AccessUser{Name: name, Roles: []string{name}}
 	}
 	return &admin.ReadAccessResponse{
 		Version: &admin.AccessVersion{Authentication: f.enabled},
 		Users:   []*admin.AccessUser{user("app"), user("idle"), user("root")},
 		Roles: []*admin.AccessRole{
-			{Name: []byte("app"), Permissions: []*admin.AccessPermission{{Key: []byte("k")}}}, {Name: []byte("idle")},
+			{Name: "app", Permissions: []*admin.AccessPermission{{Key: []byte("k")}}}, {Name: "idle"},
 		},
 	}, nil
 }
