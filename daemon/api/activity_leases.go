@@ -166,7 +166,10 @@ func (s *activityServer) completeLeases(ctx context.Context, leases []*admin.Lea
 		}
 	}
 	for _, l := range leases {
-		l.Owner, l.Member, l.Remaining = cmp.Or(latest[l.Id].GetOwner(), l.Owner), members[l.Id], remaining[l.Id]
+		l.Remaining = remaining[l.Id]
+		if last := latest[l.Id].GetOwner(); last != nil && (l.Owner == nil || l.Owner.User == last.User) {
+			l.Owner, l.Member = last, members[l.Id] // another user's renewal does not hide the stored owner
+		}
 	}
 	return all.Missing
 }

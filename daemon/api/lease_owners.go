@@ -73,6 +73,9 @@ func (s *leaseServer) revokeOwned(ctx context.Context, c call, r *admin.RevokeLe
 			return nil, err
 		}
 		leases, keys, err := s.revokeBatch(ctx, c, r.Owner, ids[:n], cost)
+		if status.Code(err) == codes.ResourceExhausted { // a repetition would stop here again
+			return nil, status.Errorf(codes.ResourceExhausted, "cleat: lease %016x: %s", uint64(ids[n-1]), status.Convert(err).Message())
+		}
 		if err != nil {
 			return nil, err
 		}

@@ -49,7 +49,8 @@ func confirmAndRevoke(ctx context.Context, s *connect.Session) error {
 		return activity.Explain("count the leases of a user", err)
 	}
 	if owned.Leases == 0 {
-		terminal.Note(s.CLI, "user %q has no leases: cleatctl lease list --long shows who has", owned.Owner)
+		terminal.Note(s.CLI, "user %q owns no leases: cleatctl lease list --long shows who has leases; "+
+			"those from before data format 13 have no owner", owned.Owner)
 		return s.Out.Print(output.Result{JSON: owned, Simple: func(*output.Printer) {}})
 	}
 	if !s.CLI.Bool("yes") {

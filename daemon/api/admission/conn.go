@@ -46,7 +46,6 @@ type connUsage struct {
 	slots atomic.Int64                 // the number of slots that the connection's reads hold
 
 	draining atomic.Bool
-	urgent   atomic.Bool // the connection has a call that OpenCall has admitted as urgent
 }
 
 // AddConn counts a connection until it is closed. gRPC servers call it themselves. A connection

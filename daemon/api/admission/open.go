@@ -73,32 +73,26 @@ func (h *Holding) HoldResponse(bytes int) {
 // Close releases all bytes.
 func (h *Holding) Close() { h.memory.Close() }
 
-// OpenCall reserves the memory of a stream or of a call that waits for other clients. One
-// urgent call of a connection gets the last of the memory. Further ones only come before other
-// streams, or leaking them would leave no room for other users' watchers. The handler calls the function
-// when it returns, but the holding lasts until gRPC has nothing left of the call.
-func (a *Controller) OpenCall(ctx context.Context, from *Caller, urgent bool) (*Holding, func(), error) {
+// OpenCall reserves the memory of a stream or of a call that waits for other clients. An urgent
+// one for which the sessions have no room counts as a request, like a guest's connection: with the
+// last of the sessions, leaked ones would leave no room for other users' watchers. The handler
+// calls end when it returns, but the holding lasts until gRPC has nothing left of the call.
+func (a *Controller) OpenCall(ctx context.Context, from *Caller, urgent bool) (_ *Holding, end func(), err error) {
 	md, _ := metadata.FromIncomingContext(ctx)
-	h, rank, bytes := newHolding(from.Peer), budget.Medium, openStreamBytes+budget.MetadataBytes(md)
+	h, bytes := newHolding(from.Peer), openStreamBytes+budget.MetadataBytes(md)
 	if from.gateway {
 		bytes *= 3 // the HTTP request, and both ends of its gRPC stream
 	}
-	end := func() {}
-	if urgent {
-		rank = budget.Small
+	if !urgent {
+		err = h.take(budget.Medium, bytes)
+	} else if !h.memory.Take(budget.Sessions, budget.Small, bytes) && !h.memory.Take(budget.Requests, budget.Spare, bytes) {
+		err = a.shed.refuse(shedOpen, ErrTooManyOpen)
 	}
-	if urgent && from.usage.urgent.CompareAndSwap(false, true) {
-		rank, end = budget.Urgent, func() { from.usage.urgent.Store(false) }
-	}
-	if err := h.take(rank, bytes); err != nil {
-		end()
+	if err != nil {
 		return nil, nil, err
 	}
 	if budget.CallOf(ctx).StayOpen(h.memory) {
-		return h, end, nil
+		return h, func() {}, nil
 	}
-	return h, func() {
-		h.Close()
-		end()
-	}, nil
+	return h, h.Close, nil
 }

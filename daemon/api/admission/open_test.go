@@ -186,6 +186,13 @@ func TestSessions_LeaksOfOneUserLeaveRoomForAnother(t *testing.T) {
 		},
 		"waiting locks":      calls(false),
 		"keep-alive streams": calls(true),
+		"clients with a keep-alive stream": func(a *Controller) {
+			for range 5000 {
+				from := &Caller{Peer: a.NetworkPeer(a.user("noisy").Identity, "10.0.0.2:1")}
+				from.usage.memory.Take(budget.Sessions, budget.Small, connBytes)
+				_, _, _ = a.OpenCall(t.Context(), from, true) // the leak goes on after refusals
+			}
+		},
 		"leases": func(a *Controller) {
 			for n := int(a.leases.Held()[budget.Sessions] / leaseBytes); n <= a.leaseRoom(); n += 1024 {
 				a.CountLeases(n)
