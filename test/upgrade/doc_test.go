@@ -9,8 +9,8 @@
 // testdata has folders for data formats, named by their numbers. testdata/1 was
 // written by commit 31eb6d5, testdata/3 by cbde841, testdata/4 by 913e5f9, testdata/5
 // by 2cc0430, testdata/6 by e4b014e, testdata/7 by bc2e46b4, testdata/8 by cf12ff6c,
-// testdata/9 by a4aa3df7, testdata/10 by 7cc5b9c7, testdata/11 by 8705b00a and testdata/12 by
-// efbbce89. A new format gets a folder in the same way:
+// testdata/9 by a4aa3df7, testdata/10 by 7cc5b9c7, testdata/11 by 8705b00a, testdata/12 by
+// efbbce89 and testdata/13 by 77cc9e35. A new format gets a folder in the same way:
 //
 //	bash testdata/write.sh BIN FORMAT
 //

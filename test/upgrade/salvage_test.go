@@ -12,7 +12,8 @@ import (
 )
 
 func TestDataDirectory_IsSalvaged(t *testing.T) {
-	for _, archive := range archives(t)[:2] { // the oldest format, with both kinds of log
+	// The oldest format with both kinds of log, and the first with limits.
+	for _, archive := range append(archives(t)[:2], "testdata/13/wal.tar.gz") {
 		t.Run(archive, func(t *testing.T) {
 			t.Parallel()
 			h := newHost(t, archive)
@@ -31,6 +32,7 @@ func TestDataDirectory_IsSalvaged(t *testing.T) {
 			}
 			h.start(t)
 			h.compare(t, recordsOf(t, archive), "-w json alarm", "-w json member", "--json")
+			h.checkLimits(t, archive)
 		})
 	}
 }

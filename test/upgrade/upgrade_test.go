@@ -6,6 +6,8 @@ package upgrade
 
 import (
 	"encoding/json"
+	"errors"
+	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
@@ -40,6 +42,7 @@ func TestDataDirectory_IsServedAndWrittenTo(t *testing.T) {
 			h.start(t)
 			h.compare(t, records, "-w json alarm", "-w json auth")
 			h.reread(t)
+			h.checkLimits(t, archive)
 		})
 	}
 }
@@ -77,6 +80,25 @@ func (h *host) reread(t *testing.T) {
 	}
 }
 
+// checkLimits checks the limits and the owners of leases, in the formats that have them. It
+// revokes those leases.
+func (h *host) checkLimits(t *testing.T, archive string) {
+	t.Helper()
+	file := filepath.Join(filepath.Dir(archive), "access.yaml")
+	if _, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) {
+		return
+	}
+	h.must(t, "access", "diff", "--exit-code", "--prune=false", file)
+	if got := h.must(t, "access", "export"); !strings.Contains(got, "in-table/") {
+		t.Errorf("the quota from before raft's snapshot is missing:\n%s", got)
+	}
+	for owner, want := range map[string]string{"alice": `"leases":2,`, "gone": `"leases":0,`} {
+		if got := h.must(t, "--json", "lease", "revoke", "--owner", owner, "--yes"); !strings.Contains(got, want) {
+			t.Errorf("revoking the leases of %s: %s, want %s", owner, got, want)
+		}
+	}
+}
+
 // The restored member has the keys, leases, users and, by the exported key, the
 // CA of the one that was backed up.
 func TestBackup_IsRestored(t *testing.T) {
@@ -96,6 +118,7 @@ func TestBackup_IsRestored(t *testing.T) {
 			}
 			h.start(t)
 			h.compare(t, recordsOf(t, archive), "-w json alarm", "-w json member", "--json")
+			h.checkLimits(t, archive)
 		})
 	}
 }

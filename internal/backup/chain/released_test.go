@@ -10,6 +10,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/cleatd/cleat/internal/auth"
 	"github.com/cleatd/cleat/internal/backup/agefile"
 	"github.com/cleatd/cleat/internal/backup/archive"
 	"github.com/cleatd/cleat/internal/state"
@@ -74,6 +75,9 @@ func TestReplay_ReadsTheChainsOfReleasedVersions(t *testing.T) {
 				if rules := m.Rules(); !rules.Enabled || !slices.Equal(rules.Users(), users) {
 					t.Errorf("authentication is %t with the users %q, want %q", rules.Enabled, rules.Users(), users)
 				}
+				if m.Format() >= state.AccessFormat {
+					checkLimits(t, m)
+				}
 				if m.Store().Compacted() <= 1 {
 					t.Error("the history is not compacted")
 				}
@@ -81,6 +85,21 @@ func TestReplay_ReadsTheChainsOfReleasedVersions(t *testing.T) {
 			})
 			must(t, err)
 		})
+	}
+}
+
+// checkLimits expects what testdata/write.sh has set. It has revoked the lease of "late".
+func checkLimits(t *testing.T, m *state.Machine) {
+	var want auth.Limits
+	for _, name := range []string{"early", "last", "late"} {
+		want.Rates = append(want.Rates, auth.Rate{Role: name, Writes: 10, Bytes: 1000})
+		want.Quotas = append(want.Quotas, auth.Quota{Prefix: name + "/", Bytes: 1e6})
+	}
+	if got := m.Rules().Limits; !got.Equal(want) {
+		t.Errorf("the limits are %v, want %v", got, want)
+	}
+	if got := m.Leases().Counts(); got["early"] != 1 || got["late"] != 0 || got["last"] != 1 {
+		t.Errorf("the owners of leases are %v", got)
 	}
 }
 

@@ -5,7 +5,7 @@
 # opens with the present one:
 #   write.sh BIN FORMAT
 # BIN has cleatd and cleatctl of the release. FORMAT is its data format's number,
-# and FORMAT/cleatd.toml has every setting of it.
+# and FORMAT/cleatd.toml has every setting of it. From 13 on, FORMAT/access.yaml has limits.
 #
 # For each kind of raft log there are LOG.tar.gz, with a data directory, a backup,
 # a client's context, an exported cluster key, a token, a good certificate (alice)
@@ -91,6 +91,15 @@ outside_put() {
 		--cert "$work/user.crt" --key "$work/user.key" put k0 "$(compressible)"
 }
 
+# owned_leases gives alice one more lease, and revokes that of another user.
+owned_leases() {
+	ctl --user alice:secret lease grant 1000000
+	ctl user add gone:secret
+	ctl --user gone:secret lease grant 1000000
+	ctl lease revoke --owner gone --yes
+	ctl user delete gone
+}
+
 # compressible prints a value that format 7 stores compressed.
 compressible() { seq -f 'line %g of a value that repeats itself' 40; }
 
@@ -132,7 +141,15 @@ for log in wal boltdb; do
 	login
 	[ "$2" -lt 7 ] || compressible | ctl put --lease="$lease" long-in-table
 	[ "$2" -lt 12 ] || seq 300 | ctl put --lease="$lease" large-in-table
+	if [ "$2" -ge 13 ]; then
+		echo 'quotas: {in-table/: 1MB}' | ctl access apply -
+		owned_leases
+	fi
 	snapshot
+	if [ "$2" -ge 13 ]; then
+		ctl access apply "$out/access.yaml"
+		owned_leases
+	fi
 	[ "$2" -lt 12 ] || seq 301 | ctl put large-in-log
 	[ "$2" -lt 7 ] || compressible | ctl put long-in-log
 	[ "$2" -lt 8 ] || outside_put

@@ -11,7 +11,8 @@
 set -euo pipefail
 bin=$(cd "$1" && pwd)
 here=$(cd "$(dirname "$0")" && pwd)
-out=$here/format$2
+format=$2
+out=$here/format$format
 mkdir "$out"
 work=$(mktemp -d)
 export XDG_CONFIG_HOME=$work/config
@@ -34,6 +35,17 @@ record() {
 	ctl -w json get '' --prefix >"$out/keys-$1.json"
 }
 
+# limit gives a user's role a rate and its prefix a quota, and grants the user a lease.
+limit() {
+	ctl access apply - <<-EOF
+		roles: {$1: {permissions: [{allow: read, prefix: $1/}], rate: {writes: 10, bytes: 1000}}}
+		quotas: {$1/: 1MB}
+	EOF
+	ctl cert issue "$1" --out "$work/$1"
+	"$bin/cleatctl" --endpoints "$(ctl --json status | sed 's/.*"client":"\([^"]*\)".*/\1/')" --command-timeout 5m \
+		--cacert "$work/$1/ca.crt" --cert "$work/$1/$1.crt" --key "$work/$1/$1.key" lease grant 1000000
+}
+
 # fill makes each kind of content.
 fill() {
 	lease=$(ctl lease grant 1000000 | cut -d' ' -f2)
@@ -45,6 +57,7 @@ fill() {
 	ctl role grant-permission "$1" read "$1/" --prefix
 	ctl user add "$1:secret"
 	ctl user grant-role "$1" "$1"
+	[ "$format" -lt 13 ] || limit "$1"
 	printf 'value("%s/deleted") = "soon"\n\ndel %s/deleted\nput changed %s\n\n\n' "$1" "$1" "$1" | ctl txn
 }
 
@@ -56,6 +69,7 @@ record early
 fill late
 record late
 ctl lease revoke "$lease"
+[ "$format" -lt 13 ] || ctl lease revoke --owner late --yes
 ctl put --lease="$(ctl lease grant 2 | cut -d' ' -f2)" expired soon
 until [ -z "$(ctl get expired)" ]; do sleep 0.1; done
 ctl compaction "$(revision)"
