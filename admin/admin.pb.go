@@ -1237,6 +1237,98 @@ func (x *LogInAgentResponse) GetNotAfter() *timestamppb.Timestamp {
 	return nil
 }
 
+type AddAgentAccessRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// rule replaces an earlier one for the same user or group. Only an agent accepts
+	// a namespace.
+	Rule          *AgentAccess `protobuf:"bytes,1,opt,name=rule,proto3" json:"rule,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AddAgentAccessRequest) Reset() {
+	*x = AddAgentAccessRequest{}
+	mi := &file_admin_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AddAgentAccessRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AddAgentAccessRequest) ProtoMessage() {}
+
+func (x *AddAgentAccessRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AddAgentAccessRequest.ProtoReflect.Descriptor instead.
+func (*AddAgentAccessRequest) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *AddAgentAccessRequest) GetRule() *AgentAccess {
+	if x != nil {
+		return x.Rule
+	}
+	return nil
+}
+
+type AddAgentAccessResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// listen_agent is the address at which everybody on the machine now acts as the
+	// rule's user, or empty.
+	ListenAgent   string `protobuf:"bytes,1,opt,name=listen_agent,json=listenAgent,proto3" json:"listen_agent,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AddAgentAccessResponse) Reset() {
+	*x = AddAgentAccessResponse{}
+	mi := &file_admin_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AddAgentAccessResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AddAgentAccessResponse) ProtoMessage() {}
+
+func (x *AddAgentAccessResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AddAgentAccessResponse.ProtoReflect.Descriptor instead.
+func (*AddAgentAccessResponse) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *AddAgentAccessResponse) GetListenAgent() string {
+	if x != nil {
+		return x.ListenAgent
+	}
+	return ""
+}
+
 type RemoveAgentAccessRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Who           string                 `protobuf:"bytes,1,opt,name=who,proto3" json:"who,omitempty"`
@@ -1246,7 +1338,7 @@ type RemoveAgentAccessRequest struct {
 
 func (x *RemoveAgentAccessRequest) Reset() {
 	*x = RemoveAgentAccessRequest{}
-	mi := &file_admin_proto_msgTypes[19]
+	mi := &file_admin_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1258,7 +1350,7 @@ func (x *RemoveAgentAccessRequest) String() string {
 func (*RemoveAgentAccessRequest) ProtoMessage() {}
 
 func (x *RemoveAgentAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[19]
+	mi := &file_admin_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1271,7 +1363,7 @@ func (x *RemoveAgentAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAgentAccessRequest.ProtoReflect.Descriptor instead.
 func (*RemoveAgentAccessRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{19}
+	return file_admin_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RemoveAgentAccessRequest) GetWho() string {
@@ -1289,7 +1381,7 @@ type RemoveAgentAccessResponse struct {
 
 func (x *RemoveAgentAccessResponse) Reset() {
 	*x = RemoveAgentAccessResponse{}
-	mi := &file_admin_proto_msgTypes[20]
+	mi := &file_admin_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1301,7 +1393,7 @@ func (x *RemoveAgentAccessResponse) String() string {
 func (*RemoveAgentAccessResponse) ProtoMessage() {}
 
 func (x *RemoveAgentAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[20]
+	mi := &file_admin_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1314,7 +1406,7 @@ func (x *RemoveAgentAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAgentAccessResponse.ProtoReflect.Descriptor instead.
 func (*RemoveAgentAccessResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{20}
+	return file_admin_proto_rawDescGZIP(), []int{22}
 }
 
 type LogOutAgentRequest struct {
@@ -1325,7 +1417,7 @@ type LogOutAgentRequest struct {
 
 func (x *LogOutAgentRequest) Reset() {
 	*x = LogOutAgentRequest{}
-	mi := &file_admin_proto_msgTypes[21]
+	mi := &file_admin_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1337,7 +1429,7 @@ func (x *LogOutAgentRequest) String() string {
 func (*LogOutAgentRequest) ProtoMessage() {}
 
 func (x *LogOutAgentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[21]
+	mi := &file_admin_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1350,7 +1442,7 @@ func (x *LogOutAgentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogOutAgentRequest.ProtoReflect.Descriptor instead.
 func (*LogOutAgentRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{21}
+	return file_admin_proto_rawDescGZIP(), []int{23}
 }
 
 type LogOutAgentResponse struct {
@@ -1363,7 +1455,7 @@ type LogOutAgentResponse struct {
 
 func (x *LogOutAgentResponse) Reset() {
 	*x = LogOutAgentResponse{}
-	mi := &file_admin_proto_msgTypes[22]
+	mi := &file_admin_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1375,7 +1467,7 @@ func (x *LogOutAgentResponse) String() string {
 func (*LogOutAgentResponse) ProtoMessage() {}
 
 func (x *LogOutAgentResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[22]
+	mi := &file_admin_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1388,7 +1480,7 @@ func (x *LogOutAgentResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogOutAgentResponse.ProtoReflect.Descriptor instead.
 func (*LogOutAgentResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{22}
+	return file_admin_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *LogOutAgentResponse) GetUsers() []string {
@@ -1412,7 +1504,7 @@ type RecoverRequest struct {
 
 func (x *RecoverRequest) Reset() {
 	*x = RecoverRequest{}
-	mi := &file_admin_proto_msgTypes[23]
+	mi := &file_admin_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1424,7 +1516,7 @@ func (x *RecoverRequest) String() string {
 func (*RecoverRequest) ProtoMessage() {}
 
 func (x *RecoverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[23]
+	mi := &file_admin_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1437,7 +1529,7 @@ func (x *RecoverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverRequest.ProtoReflect.Descriptor instead.
 func (*RecoverRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{23}
+	return file_admin_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RecoverRequest) GetForceNewCluster() bool {
@@ -1469,7 +1561,7 @@ type RecoverResponse struct {
 
 func (x *RecoverResponse) Reset() {
 	*x = RecoverResponse{}
-	mi := &file_admin_proto_msgTypes[24]
+	mi := &file_admin_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1481,7 +1573,7 @@ func (x *RecoverResponse) String() string {
 func (*RecoverResponse) ProtoMessage() {}
 
 func (x *RecoverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[24]
+	mi := &file_admin_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1494,7 +1586,7 @@ func (x *RecoverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverResponse.ProtoReflect.Descriptor instead.
 func (*RecoverResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{24}
+	return file_admin_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RecoverResponse) GetMemberId() uint64 {
@@ -1554,7 +1646,7 @@ type ReloadRequest struct {
 
 func (x *ReloadRequest) Reset() {
 	*x = ReloadRequest{}
-	mi := &file_admin_proto_msgTypes[25]
+	mi := &file_admin_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1566,7 +1658,7 @@ func (x *ReloadRequest) String() string {
 func (*ReloadRequest) ProtoMessage() {}
 
 func (x *ReloadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[25]
+	mi := &file_admin_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1579,7 +1671,7 @@ func (x *ReloadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReloadRequest.ProtoReflect.Descriptor instead.
 func (*ReloadRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{25}
+	return file_admin_proto_rawDescGZIP(), []int{27}
 }
 
 type ReloadResponse struct {
@@ -1593,7 +1685,7 @@ type ReloadResponse struct {
 
 func (x *ReloadResponse) Reset() {
 	*x = ReloadResponse{}
-	mi := &file_admin_proto_msgTypes[26]
+	mi := &file_admin_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1605,7 +1697,7 @@ func (x *ReloadResponse) String() string {
 func (*ReloadResponse) ProtoMessage() {}
 
 func (x *ReloadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[26]
+	mi := &file_admin_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1618,7 +1710,7 @@ func (x *ReloadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReloadResponse.ProtoReflect.Descriptor instead.
 func (*ReloadResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{26}
+	return file_admin_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ReloadResponse) GetChanged() []*Setting {
@@ -1647,7 +1739,7 @@ type Setting struct {
 
 func (x *Setting) Reset() {
 	*x = Setting{}
-	mi := &file_admin_proto_msgTypes[27]
+	mi := &file_admin_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1659,7 +1751,7 @@ func (x *Setting) String() string {
 func (*Setting) ProtoMessage() {}
 
 func (x *Setting) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[27]
+	mi := &file_admin_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1672,7 +1764,7 @@ func (x *Setting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Setting.ProtoReflect.Descriptor instead.
 func (*Setting) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{27}
+	return file_admin_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Setting) GetName() string {
@@ -1704,7 +1796,7 @@ type CAStatusRequest struct {
 
 func (x *CAStatusRequest) Reset() {
 	*x = CAStatusRequest{}
-	mi := &file_admin_proto_msgTypes[28]
+	mi := &file_admin_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1716,7 +1808,7 @@ func (x *CAStatusRequest) String() string {
 func (*CAStatusRequest) ProtoMessage() {}
 
 func (x *CAStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[28]
+	mi := &file_admin_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1729,7 +1821,7 @@ func (x *CAStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CAStatusRequest.ProtoReflect.Descriptor instead.
 func (*CAStatusRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{28}
+	return file_admin_proto_rawDescGZIP(), []int{30}
 }
 
 type CAStatusResponse struct {
@@ -1745,7 +1837,7 @@ type CAStatusResponse struct {
 
 func (x *CAStatusResponse) Reset() {
 	*x = CAStatusResponse{}
-	mi := &file_admin_proto_msgTypes[29]
+	mi := &file_admin_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1757,7 +1849,7 @@ func (x *CAStatusResponse) String() string {
 func (*CAStatusResponse) ProtoMessage() {}
 
 func (x *CAStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[29]
+	mi := &file_admin_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1770,7 +1862,7 @@ func (x *CAStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CAStatusResponse.ProtoReflect.Descriptor instead.
 func (*CAStatusResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{29}
+	return file_admin_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *CAStatusResponse) GetRoots() []*CACertificate {
@@ -1810,7 +1902,7 @@ type CACertificate struct {
 
 func (x *CACertificate) Reset() {
 	*x = CACertificate{}
-	mi := &file_admin_proto_msgTypes[30]
+	mi := &file_admin_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1822,7 +1914,7 @@ func (x *CACertificate) String() string {
 func (*CACertificate) ProtoMessage() {}
 
 func (x *CACertificate) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[30]
+	mi := &file_admin_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1835,7 +1927,7 @@ func (x *CACertificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CACertificate.ProtoReflect.Descriptor instead.
 func (*CACertificate) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{30}
+	return file_admin_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *CACertificate) GetSubject() string {
@@ -1911,7 +2003,7 @@ type CARotation struct {
 
 func (x *CARotation) Reset() {
 	*x = CARotation{}
-	mi := &file_admin_proto_msgTypes[31]
+	mi := &file_admin_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1923,7 +2015,7 @@ func (x *CARotation) String() string {
 func (*CARotation) ProtoMessage() {}
 
 func (x *CARotation) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[31]
+	mi := &file_admin_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1936,7 +2028,7 @@ func (x *CARotation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CARotation.ProtoReflect.Descriptor instead.
 func (*CARotation) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{31}
+	return file_admin_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *CARotation) GetId() string {
@@ -2034,7 +2126,7 @@ type CAMember struct {
 
 func (x *CAMember) Reset() {
 	*x = CAMember{}
-	mi := &file_admin_proto_msgTypes[32]
+	mi := &file_admin_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2046,7 +2138,7 @@ func (x *CAMember) String() string {
 func (*CAMember) ProtoMessage() {}
 
 func (x *CAMember) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[32]
+	mi := &file_admin_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2059,7 +2151,7 @@ func (x *CAMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CAMember.ProtoReflect.Descriptor instead.
 func (*CAMember) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{32}
+	return file_admin_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *CAMember) GetId() uint64 {
@@ -2096,7 +2188,7 @@ type CAHanging struct {
 
 func (x *CAHanging) Reset() {
 	*x = CAHanging{}
-	mi := &file_admin_proto_msgTypes[33]
+	mi := &file_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2108,7 +2200,7 @@ func (x *CAHanging) String() string {
 func (*CAHanging) ProtoMessage() {}
 
 func (x *CAHanging) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[33]
+	mi := &file_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2121,7 +2213,7 @@ func (x *CAHanging) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CAHanging.ProtoReflect.Descriptor instead.
 func (*CAHanging) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{33}
+	return file_admin_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *CAHanging) GetName() string {
@@ -2175,7 +2267,7 @@ type RotateCARequest struct {
 
 func (x *RotateCARequest) Reset() {
 	*x = RotateCARequest{}
-	mi := &file_admin_proto_msgTypes[34]
+	mi := &file_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2187,7 +2279,7 @@ func (x *RotateCARequest) String() string {
 func (*RotateCARequest) ProtoMessage() {}
 
 func (x *RotateCARequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[34]
+	mi := &file_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2200,7 +2292,7 @@ func (x *RotateCARequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateCARequest.ProtoReflect.Descriptor instead.
 func (*RotateCARequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{34}
+	return file_admin_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RotateCARequest) GetAct() string {
@@ -2232,7 +2324,7 @@ type RequestCARequest struct {
 
 func (x *RequestCARequest) Reset() {
 	*x = RequestCARequest{}
-	mi := &file_admin_proto_msgTypes[35]
+	mi := &file_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2244,7 +2336,7 @@ func (x *RequestCARequest) String() string {
 func (*RequestCARequest) ProtoMessage() {}
 
 func (x *RequestCARequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[35]
+	mi := &file_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2257,7 +2349,7 @@ func (x *RequestCARequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestCARequest.ProtoReflect.Descriptor instead.
 func (*RequestCARequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{35}
+	return file_admin_proto_rawDescGZIP(), []int{37}
 }
 
 type RequestCAResponse struct {
@@ -2270,7 +2362,7 @@ type RequestCAResponse struct {
 
 func (x *RequestCAResponse) Reset() {
 	*x = RequestCAResponse{}
-	mi := &file_admin_proto_msgTypes[36]
+	mi := &file_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2282,7 +2374,7 @@ func (x *RequestCAResponse) String() string {
 func (*RequestCAResponse) ProtoMessage() {}
 
 func (x *RequestCAResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[36]
+	mi := &file_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2295,7 +2387,7 @@ func (x *RequestCAResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestCAResponse.ProtoReflect.Descriptor instead.
 func (*RequestCAResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{36}
+	return file_admin_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RequestCAResponse) GetCsrPem() []byte {
@@ -2320,7 +2412,7 @@ type ImportCARequest struct {
 
 func (x *ImportCARequest) Reset() {
 	*x = ImportCARequest{}
-	mi := &file_admin_proto_msgTypes[37]
+	mi := &file_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2332,7 +2424,7 @@ func (x *ImportCARequest) String() string {
 func (*ImportCARequest) ProtoMessage() {}
 
 func (x *ImportCARequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[37]
+	mi := &file_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2345,7 +2437,7 @@ func (x *ImportCARequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportCARequest.ProtoReflect.Descriptor instead.
 func (*ImportCARequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{37}
+	return file_admin_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ImportCARequest) GetCertificatesPem() []byte {
@@ -2391,7 +2483,7 @@ type DiscoverRequest struct {
 
 func (x *DiscoverRequest) Reset() {
 	*x = DiscoverRequest{}
-	mi := &file_admin_proto_msgTypes[38]
+	mi := &file_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2403,7 +2495,7 @@ func (x *DiscoverRequest) String() string {
 func (*DiscoverRequest) ProtoMessage() {}
 
 func (x *DiscoverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[38]
+	mi := &file_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2416,7 +2508,7 @@ func (x *DiscoverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiscoverRequest.ProtoReflect.Descriptor instead.
 func (*DiscoverRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{38}
+	return file_admin_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DiscoverRequest) GetProof() []byte {
@@ -2474,7 +2566,7 @@ type DiscoverResponse struct {
 
 func (x *DiscoverResponse) Reset() {
 	*x = DiscoverResponse{}
-	mi := &file_admin_proto_msgTypes[39]
+	mi := &file_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2486,7 +2578,7 @@ func (x *DiscoverResponse) String() string {
 func (*DiscoverResponse) ProtoMessage() {}
 
 func (x *DiscoverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[39]
+	mi := &file_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2499,7 +2591,7 @@ func (x *DiscoverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiscoverResponse.ProtoReflect.Descriptor instead.
 func (*DiscoverResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{39}
+	return file_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DiscoverResponse) GetProof() []byte {
@@ -2534,7 +2626,7 @@ type AdmitRequest struct {
 
 func (x *AdmitRequest) Reset() {
 	*x = AdmitRequest{}
-	mi := &file_admin_proto_msgTypes[40]
+	mi := &file_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2546,7 +2638,7 @@ func (x *AdmitRequest) String() string {
 func (*AdmitRequest) ProtoMessage() {}
 
 func (x *AdmitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[40]
+	mi := &file_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2559,7 +2651,7 @@ func (x *AdmitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitRequest.ProtoReflect.Descriptor instead.
 func (*AdmitRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{40}
+	return file_admin_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *AdmitRequest) GetToken() string {
@@ -2621,7 +2713,7 @@ type AdmitResponse struct {
 
 func (x *AdmitResponse) Reset() {
 	*x = AdmitResponse{}
-	mi := &file_admin_proto_msgTypes[41]
+	mi := &file_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2633,7 +2725,7 @@ func (x *AdmitResponse) String() string {
 func (*AdmitResponse) ProtoMessage() {}
 
 func (x *AdmitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[41]
+	mi := &file_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2646,7 +2738,7 @@ func (x *AdmitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitResponse.ProtoReflect.Descriptor instead.
 func (*AdmitResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{41}
+	return file_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *AdmitResponse) GetClusterId() uint64 {
@@ -2704,7 +2796,7 @@ type ArriveRequest struct {
 
 func (x *ArriveRequest) Reset() {
 	*x = ArriveRequest{}
-	mi := &file_admin_proto_msgTypes[42]
+	mi := &file_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2716,7 +2808,7 @@ func (x *ArriveRequest) String() string {
 func (*ArriveRequest) ProtoMessage() {}
 
 func (x *ArriveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[42]
+	mi := &file_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2729,7 +2821,7 @@ func (x *ArriveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArriveRequest.ProtoReflect.Descriptor instead.
 func (*ArriveRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{42}
+	return file_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ArriveRequest) GetName() string {
@@ -2777,7 +2869,7 @@ type ArriveResponse struct {
 
 func (x *ArriveResponse) Reset() {
 	*x = ArriveResponse{}
-	mi := &file_admin_proto_msgTypes[43]
+	mi := &file_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2789,7 +2881,7 @@ func (x *ArriveResponse) String() string {
 func (*ArriveResponse) ProtoMessage() {}
 
 func (x *ArriveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[43]
+	mi := &file_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2802,7 +2894,7 @@ func (x *ArriveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArriveResponse.ProtoReflect.Descriptor instead.
 func (*ArriveResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{43}
+	return file_admin_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ArriveResponse) GetMembers() []*Member {
@@ -2822,7 +2914,7 @@ type DismissRequest struct {
 
 func (x *DismissRequest) Reset() {
 	*x = DismissRequest{}
-	mi := &file_admin_proto_msgTypes[44]
+	mi := &file_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2834,7 +2926,7 @@ func (x *DismissRequest) String() string {
 func (*DismissRequest) ProtoMessage() {}
 
 func (x *DismissRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[44]
+	mi := &file_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2847,7 +2939,7 @@ func (x *DismissRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DismissRequest.ProtoReflect.Descriptor instead.
 func (*DismissRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{44}
+	return file_admin_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DismissRequest) GetReceipt() []byte {
@@ -2865,7 +2957,7 @@ type DismissResponse struct {
 
 func (x *DismissResponse) Reset() {
 	*x = DismissResponse{}
-	mi := &file_admin_proto_msgTypes[45]
+	mi := &file_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2877,7 +2969,7 @@ func (x *DismissResponse) String() string {
 func (*DismissResponse) ProtoMessage() {}
 
 func (x *DismissResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[45]
+	mi := &file_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2890,7 +2982,7 @@ func (x *DismissResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DismissResponse.ProtoReflect.Descriptor instead.
 func (*DismissResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{45}
+	return file_admin_proto_rawDescGZIP(), []int{47}
 }
 
 type Member struct {
@@ -2906,7 +2998,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_admin_proto_msgTypes[46]
+	mi := &file_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2918,7 +3010,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[46]
+	mi := &file_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2931,7 +3023,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{46}
+	return file_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Member) GetId() uint64 {
@@ -2982,7 +3074,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_admin_proto_msgTypes[47]
+	mi := &file_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2994,7 +3086,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[47]
+	mi := &file_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3007,7 +3099,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{47}
+	return file_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *StatusRequest) GetMembers() bool {
@@ -3101,14 +3193,16 @@ type StatusResponse struct {
 	JoinsByItself bool `protobuf:"varint,44,opt,name=joins_by_itself,json=joinsByItself,proto3" json:"joins_by_itself,omitempty"`
 	// limits are the quotas, the rates, and the leases of users that are near their share.
 	// A user without the role root gets only those that concern it.
-	Limits        []*LimitUse `protobuf:"bytes,45,rep,name=limits,proto3" json:"limits,omitempty"`
+	Limits []*LimitUse `protobuf:"bytes,45,rep,name=limits,proto3" json:"limits,omitempty"`
+	// local_access tells who of a member's machine acts as which user of the cluster.
+	LocalAccess   []*AgentAccess `protobuf:"bytes,46,rep,name=local_access,json=localAccess,proto3" json:"local_access,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_admin_proto_msgTypes[48]
+	mi := &file_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3120,7 +3214,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[48]
+	mi := &file_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3133,7 +3227,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{48}
+	return file_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *StatusResponse) GetVersion() string {
@@ -3402,6 +3496,13 @@ func (x *StatusResponse) GetLimits() []*LimitUse {
 	return nil
 }
 
+func (x *StatusResponse) GetLocalAccess() []*AgentAccess {
+	if x != nil {
+		return x.LocalAccess
+	}
+	return nil
+}
+
 // DataFormat tells whether a downgrade is still possible. The cluster upgrades its format
 // as soon as all members support a newer one. Older versions cannot run in it then.
 type DataFormat struct {
@@ -3415,7 +3516,7 @@ type DataFormat struct {
 
 func (x *DataFormat) Reset() {
 	*x = DataFormat{}
-	mi := &file_admin_proto_msgTypes[49]
+	mi := &file_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3427,7 +3528,7 @@ func (x *DataFormat) String() string {
 func (*DataFormat) ProtoMessage() {}
 
 func (x *DataFormat) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[49]
+	mi := &file_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3440,7 +3541,7 @@ func (x *DataFormat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFormat.ProtoReflect.Descriptor instead.
 func (*DataFormat) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{49}
+	return file_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DataFormat) GetCurrent() uint32 {
@@ -3475,7 +3576,7 @@ type OlderMember struct {
 
 func (x *OlderMember) Reset() {
 	*x = OlderMember{}
-	mi := &file_admin_proto_msgTypes[50]
+	mi := &file_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3487,7 +3588,7 @@ func (x *OlderMember) String() string {
 func (*OlderMember) ProtoMessage() {}
 
 func (x *OlderMember) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[50]
+	mi := &file_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3500,7 +3601,7 @@ func (x *OlderMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OlderMember.ProtoReflect.Descriptor instead.
 func (*OlderMember) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{50}
+	return file_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *OlderMember) GetId() uint64 {
@@ -3531,7 +3632,7 @@ type ClientTLS struct {
 
 func (x *ClientTLS) Reset() {
 	*x = ClientTLS{}
-	mi := &file_admin_proto_msgTypes[51]
+	mi := &file_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3543,7 +3644,7 @@ func (x *ClientTLS) String() string {
 func (*ClientTLS) ProtoMessage() {}
 
 func (x *ClientTLS) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[51]
+	mi := &file_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3556,7 +3657,7 @@ func (x *ClientTLS) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientTLS.ProtoReflect.Descriptor instead.
 func (*ClientTLS) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{51}
+	return file_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ClientTLS) GetMinVersion() string {
@@ -3591,7 +3692,7 @@ type CertificateIssuer struct {
 
 func (x *CertificateIssuer) Reset() {
 	*x = CertificateIssuer{}
-	mi := &file_admin_proto_msgTypes[52]
+	mi := &file_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3603,7 +3704,7 @@ func (x *CertificateIssuer) String() string {
 func (*CertificateIssuer) ProtoMessage() {}
 
 func (x *CertificateIssuer) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[52]
+	mi := &file_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3616,7 +3717,7 @@ func (x *CertificateIssuer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertificateIssuer.ProtoReflect.Descriptor instead.
 func (*CertificateIssuer) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{52}
+	return file_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *CertificateIssuer) GetName() string {
@@ -3647,7 +3748,7 @@ type Notice struct {
 
 func (x *Notice) Reset() {
 	*x = Notice{}
-	mi := &file_admin_proto_msgTypes[53]
+	mi := &file_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3659,7 +3760,7 @@ func (x *Notice) String() string {
 func (*Notice) ProtoMessage() {}
 
 func (x *Notice) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[53]
+	mi := &file_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3672,7 +3773,7 @@ func (x *Notice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Notice.ProtoReflect.Descriptor instead.
 func (*Notice) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{53}
+	return file_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Notice) GetCheck() string {
@@ -3735,7 +3836,7 @@ type BackupSchedule struct {
 
 func (x *BackupSchedule) Reset() {
 	*x = BackupSchedule{}
-	mi := &file_admin_proto_msgTypes[54]
+	mi := &file_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3747,7 +3848,7 @@ func (x *BackupSchedule) String() string {
 func (*BackupSchedule) ProtoMessage() {}
 
 func (x *BackupSchedule) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[54]
+	mi := &file_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3760,7 +3861,7 @@ func (x *BackupSchedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupSchedule.ProtoReflect.Descriptor instead.
 func (*BackupSchedule) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{54}
+	return file_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *BackupSchedule) GetTo() string {
@@ -3838,7 +3939,7 @@ type OtherHistory struct {
 
 func (x *OtherHistory) Reset() {
 	*x = OtherHistory{}
-	mi := &file_admin_proto_msgTypes[55]
+	mi := &file_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3850,7 +3951,7 @@ func (x *OtherHistory) String() string {
 func (*OtherHistory) ProtoMessage() {}
 
 func (x *OtherHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[55]
+	mi := &file_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3863,7 +3964,7 @@ func (x *OtherHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OtherHistory.ProtoReflect.Descriptor instead.
 func (*OtherHistory) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{55}
+	return file_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *OtherHistory) GetTo() string {
@@ -3932,7 +4033,7 @@ type ContinuousBackup struct {
 
 func (x *ContinuousBackup) Reset() {
 	*x = ContinuousBackup{}
-	mi := &file_admin_proto_msgTypes[56]
+	mi := &file_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3944,7 +4045,7 @@ func (x *ContinuousBackup) String() string {
 func (*ContinuousBackup) ProtoMessage() {}
 
 func (x *ContinuousBackup) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[56]
+	mi := &file_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3957,7 +4058,7 @@ func (x *ContinuousBackup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContinuousBackup.ProtoReflect.Descriptor instead.
 func (*ContinuousBackup) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{56}
+	return file_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ContinuousBackup) GetTo() string {
@@ -4024,7 +4125,7 @@ type KeptData struct {
 
 func (x *KeptData) Reset() {
 	*x = KeptData{}
-	mi := &file_admin_proto_msgTypes[57]
+	mi := &file_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4036,7 +4137,7 @@ func (x *KeptData) String() string {
 func (*KeptData) ProtoMessage() {}
 
 func (x *KeptData) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[57]
+	mi := &file_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4049,7 +4150,7 @@ func (x *KeptData) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptData.ProtoReflect.Descriptor instead.
 func (*KeptData) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{57}
+	return file_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *KeptData) GetName() string {
@@ -4090,7 +4191,7 @@ type DeleteKeptRequest struct {
 
 func (x *DeleteKeptRequest) Reset() {
 	*x = DeleteKeptRequest{}
-	mi := &file_admin_proto_msgTypes[58]
+	mi := &file_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4102,7 +4203,7 @@ func (x *DeleteKeptRequest) String() string {
 func (*DeleteKeptRequest) ProtoMessage() {}
 
 func (x *DeleteKeptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[58]
+	mi := &file_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4115,7 +4216,7 @@ func (x *DeleteKeptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteKeptRequest.ProtoReflect.Descriptor instead.
 func (*DeleteKeptRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{58}
+	return file_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DeleteKeptRequest) GetName() string {
@@ -4133,7 +4234,7 @@ type DeleteKeptResponse struct {
 
 func (x *DeleteKeptResponse) Reset() {
 	*x = DeleteKeptResponse{}
-	mi := &file_admin_proto_msgTypes[59]
+	mi := &file_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4145,7 +4246,7 @@ func (x *DeleteKeptResponse) String() string {
 func (*DeleteKeptResponse) ProtoMessage() {}
 
 func (x *DeleteKeptResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[59]
+	mi := &file_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4158,7 +4259,7 @@ func (x *DeleteKeptResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteKeptResponse.ProtoReflect.Descriptor instead.
 func (*DeleteKeptResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{59}
+	return file_admin_proto_rawDescGZIP(), []int{61}
 }
 
 // OtherCluster is a member of another cluster.
@@ -4180,7 +4281,7 @@ type OtherCluster struct {
 
 func (x *OtherCluster) Reset() {
 	*x = OtherCluster{}
-	mi := &file_admin_proto_msgTypes[60]
+	mi := &file_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4192,7 +4293,7 @@ func (x *OtherCluster) String() string {
 func (*OtherCluster) ProtoMessage() {}
 
 func (x *OtherCluster) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[60]
+	mi := &file_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4205,7 +4306,7 @@ func (x *OtherCluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OtherCluster.ProtoReflect.Descriptor instead.
 func (*OtherCluster) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{60}
+	return file_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *OtherCluster) GetAddress() string {
@@ -4248,7 +4349,7 @@ type Agent struct {
 
 func (x *Agent) Reset() {
 	*x = Agent{}
-	mi := &file_admin_proto_msgTypes[61]
+	mi := &file_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4260,7 +4361,7 @@ func (x *Agent) String() string {
 func (*Agent) ProtoMessage() {}
 
 func (x *Agent) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[61]
+	mi := &file_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4273,7 +4374,7 @@ func (x *Agent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Agent.ProtoReflect.Descriptor instead.
 func (*Agent) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{61}
+	return file_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Agent) GetAccess() []*AgentAccess {
@@ -4301,7 +4402,7 @@ type AgentAccess struct {
 
 func (x *AgentAccess) Reset() {
 	*x = AgentAccess{}
-	mi := &file_admin_proto_msgTypes[62]
+	mi := &file_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4313,7 +4414,7 @@ func (x *AgentAccess) String() string {
 func (*AgentAccess) ProtoMessage() {}
 
 func (x *AgentAccess) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[62]
+	mi := &file_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4326,7 +4427,7 @@ func (x *AgentAccess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgentAccess.ProtoReflect.Descriptor instead.
 func (*AgentAccess) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{62}
+	return file_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *AgentAccess) GetWho() string {
@@ -4374,7 +4475,7 @@ type AgentUser struct {
 
 func (x *AgentUser) Reset() {
 	*x = AgentUser{}
-	mi := &file_admin_proto_msgTypes[63]
+	mi := &file_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4386,7 +4487,7 @@ func (x *AgentUser) String() string {
 func (*AgentUser) ProtoMessage() {}
 
 func (x *AgentUser) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[63]
+	mi := &file_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4399,7 +4500,7 @@ func (x *AgentUser) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgentUser.ProtoReflect.Descriptor instead.
 func (*AgentUser) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{63}
+	return file_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *AgentUser) GetName() string {
@@ -4482,7 +4583,7 @@ type Process struct {
 
 func (x *Process) Reset() {
 	*x = Process{}
-	mi := &file_admin_proto_msgTypes[64]
+	mi := &file_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4494,7 +4595,7 @@ func (x *Process) String() string {
 func (*Process) ProtoMessage() {}
 
 func (x *Process) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[64]
+	mi := &file_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4507,7 +4608,7 @@ func (x *Process) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Process.ProtoReflect.Descriptor instead.
 func (*Process) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{64}
+	return file_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Process) GetPid() int64 {
@@ -4551,7 +4652,7 @@ type MemberStatus struct {
 
 func (x *MemberStatus) Reset() {
 	*x = MemberStatus{}
-	mi := &file_admin_proto_msgTypes[65]
+	mi := &file_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4563,7 +4664,7 @@ func (x *MemberStatus) String() string {
 func (*MemberStatus) ProtoMessage() {}
 
 func (x *MemberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[65]
+	mi := &file_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4576,7 +4677,7 @@ func (x *MemberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberStatus.ProtoReflect.Descriptor instead.
 func (*MemberStatus) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{65}
+	return file_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *MemberStatus) GetId() uint64 {
@@ -4677,7 +4778,7 @@ type CorruptMember struct {
 
 func (x *CorruptMember) Reset() {
 	*x = CorruptMember{}
-	mi := &file_admin_proto_msgTypes[66]
+	mi := &file_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4689,7 +4790,7 @@ func (x *CorruptMember) String() string {
 func (*CorruptMember) ProtoMessage() {}
 
 func (x *CorruptMember) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[66]
+	mi := &file_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4702,7 +4803,7 @@ func (x *CorruptMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CorruptMember.ProtoReflect.Descriptor instead.
 func (*CorruptMember) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{66}
+	return file_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *CorruptMember) GetLastTerm() uint64 {
@@ -4729,7 +4830,7 @@ type Alarm struct {
 
 func (x *Alarm) Reset() {
 	*x = Alarm{}
-	mi := &file_admin_proto_msgTypes[67]
+	mi := &file_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4741,7 +4842,7 @@ func (x *Alarm) String() string {
 func (*Alarm) ProtoMessage() {}
 
 func (x *Alarm) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[67]
+	mi := &file_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4754,7 +4855,7 @@ func (x *Alarm) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Alarm.ProtoReflect.Descriptor instead.
 func (*Alarm) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{67}
+	return file_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Alarm) GetType() string {
@@ -4785,7 +4886,7 @@ type Doors struct {
 
 func (x *Doors) Reset() {
 	*x = Doors{}
-	mi := &file_admin_proto_msgTypes[68]
+	mi := &file_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4797,7 +4898,7 @@ func (x *Doors) String() string {
 func (*Doors) ProtoMessage() {}
 
 func (x *Doors) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[68]
+	mi := &file_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4810,7 +4911,7 @@ func (x *Doors) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Doors.ProtoReflect.Descriptor instead.
 func (*Doors) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{68}
+	return file_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Doors) GetClient() string {
@@ -4866,7 +4967,7 @@ type Certificate struct {
 
 func (x *Certificate) Reset() {
 	*x = Certificate{}
-	mi := &file_admin_proto_msgTypes[69]
+	mi := &file_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4878,7 +4979,7 @@ func (x *Certificate) String() string {
 func (*Certificate) ProtoMessage() {}
 
 func (x *Certificate) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[69]
+	mi := &file_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4891,7 +4992,7 @@ func (x *Certificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Certificate.ProtoReflect.Descriptor instead.
 func (*Certificate) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{69}
+	return file_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Certificate) GetKind() string {
@@ -4961,7 +5062,7 @@ type Raft struct {
 
 func (x *Raft) Reset() {
 	*x = Raft{}
-	mi := &file_admin_proto_msgTypes[70]
+	mi := &file_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4973,7 +5074,7 @@ func (x *Raft) String() string {
 func (*Raft) ProtoMessage() {}
 
 func (x *Raft) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[70]
+	mi := &file_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4986,7 +5087,7 @@ func (x *Raft) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Raft.ProtoReflect.Descriptor instead.
 func (*Raft) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{70}
+	return file_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Raft) GetLeader() uint64 {
@@ -5091,7 +5192,7 @@ type LagReport struct {
 
 func (x *LagReport) Reset() {
 	*x = LagReport{}
-	mi := &file_admin_proto_msgTypes[71]
+	mi := &file_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5103,7 +5204,7 @@ func (x *LagReport) String() string {
 func (*LagReport) ProtoMessage() {}
 
 func (x *LagReport) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[71]
+	mi := &file_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5116,7 +5217,7 @@ func (x *LagReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LagReport.ProtoReflect.Descriptor instead.
 func (*LagReport) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{71}
+	return file_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *LagReport) GetMembers() []*Lag {
@@ -5140,7 +5241,7 @@ type Lag struct {
 
 func (x *Lag) Reset() {
 	*x = Lag{}
-	mi := &file_admin_proto_msgTypes[72]
+	mi := &file_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5152,7 +5253,7 @@ func (x *Lag) String() string {
 func (*Lag) ProtoMessage() {}
 
 func (x *Lag) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[72]
+	mi := &file_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5165,7 +5266,7 @@ func (x *Lag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lag.ProtoReflect.Descriptor instead.
 func (*Lag) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{72}
+	return file_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Lag) GetMember() uint64 {
@@ -5213,7 +5314,7 @@ type Database struct {
 
 func (x *Database) Reset() {
 	*x = Database{}
-	mi := &file_admin_proto_msgTypes[73]
+	mi := &file_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5225,7 +5326,7 @@ func (x *Database) String() string {
 func (*Database) ProtoMessage() {}
 
 func (x *Database) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[73]
+	mi := &file_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5238,7 +5339,7 @@ func (x *Database) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Database.ProtoReflect.Descriptor instead.
 func (*Database) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{73}
+	return file_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Database) GetSize() int64 {
@@ -5320,7 +5421,7 @@ type Space struct {
 
 func (x *Space) Reset() {
 	*x = Space{}
-	mi := &file_admin_proto_msgTypes[74]
+	mi := &file_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5332,7 +5433,7 @@ func (x *Space) String() string {
 func (*Space) ProtoMessage() {}
 
 func (x *Space) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[74]
+	mi := &file_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5345,7 +5446,7 @@ func (x *Space) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Space.ProtoReflect.Descriptor instead.
 func (*Space) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{74}
+	return file_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Space) GetOk() bool {
@@ -5392,7 +5493,7 @@ type ListCertificatesRequest struct {
 
 func (x *ListCertificatesRequest) Reset() {
 	*x = ListCertificatesRequest{}
-	mi := &file_admin_proto_msgTypes[75]
+	mi := &file_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5404,7 +5505,7 @@ func (x *ListCertificatesRequest) String() string {
 func (*ListCertificatesRequest) ProtoMessage() {}
 
 func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[75]
+	mi := &file_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5417,7 +5518,7 @@ func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesRequest.ProtoReflect.Descriptor instead.
 func (*ListCertificatesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{75}
+	return file_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ListCertificatesRequest) GetCertificate() string {
@@ -5471,7 +5572,7 @@ type ListCertificatesResponse struct {
 
 func (x *ListCertificatesResponse) Reset() {
 	*x = ListCertificatesResponse{}
-	mi := &file_admin_proto_msgTypes[76]
+	mi := &file_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5483,7 +5584,7 @@ func (x *ListCertificatesResponse) String() string {
 func (*ListCertificatesResponse) ProtoMessage() {}
 
 func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[76]
+	mi := &file_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5496,7 +5597,7 @@ func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesResponse.ProtoReflect.Descriptor instead.
 func (*ListCertificatesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{76}
+	return file_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ListCertificatesResponse) GetCertificates() []*IssuedCertificate {
@@ -5522,7 +5623,7 @@ type IssuedCertificate struct {
 
 func (x *IssuedCertificate) Reset() {
 	*x = IssuedCertificate{}
-	mi := &file_admin_proto_msgTypes[77]
+	mi := &file_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5534,7 +5635,7 @@ func (x *IssuedCertificate) String() string {
 func (*IssuedCertificate) ProtoMessage() {}
 
 func (x *IssuedCertificate) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[77]
+	mi := &file_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5547,7 +5648,7 @@ func (x *IssuedCertificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssuedCertificate.ProtoReflect.Descriptor instead.
 func (*IssuedCertificate) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{77}
+	return file_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *IssuedCertificate) GetSerial() string {
@@ -5616,7 +5717,7 @@ type Revocation struct {
 
 func (x *Revocation) Reset() {
 	*x = Revocation{}
-	mi := &file_admin_proto_msgTypes[78]
+	mi := &file_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5628,7 +5729,7 @@ func (x *Revocation) String() string {
 func (*Revocation) ProtoMessage() {}
 
 func (x *Revocation) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[78]
+	mi := &file_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5641,7 +5742,7 @@ func (x *Revocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Revocation.ProtoReflect.Descriptor instead.
 func (*Revocation) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{78}
+	return file_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *Revocation) GetTime() *timestamppb.Timestamp {
@@ -5679,7 +5780,7 @@ type RevokeCertificateRequest struct {
 
 func (x *RevokeCertificateRequest) Reset() {
 	*x = RevokeCertificateRequest{}
-	mi := &file_admin_proto_msgTypes[79]
+	mi := &file_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5691,7 +5792,7 @@ func (x *RevokeCertificateRequest) String() string {
 func (*RevokeCertificateRequest) ProtoMessage() {}
 
 func (x *RevokeCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[79]
+	mi := &file_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5704,7 +5805,7 @@ func (x *RevokeCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeCertificateRequest.ProtoReflect.Descriptor instead.
 func (*RevokeCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{79}
+	return file_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *RevokeCertificateRequest) GetCertificate() string {
@@ -5753,7 +5854,7 @@ type RevokeCertificateResponse struct {
 
 func (x *RevokeCertificateResponse) Reset() {
 	*x = RevokeCertificateResponse{}
-	mi := &file_admin_proto_msgTypes[80]
+	mi := &file_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5765,7 +5866,7 @@ func (x *RevokeCertificateResponse) String() string {
 func (*RevokeCertificateResponse) ProtoMessage() {}
 
 func (x *RevokeCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[80]
+	mi := &file_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5778,7 +5879,7 @@ func (x *RevokeCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeCertificateResponse.ProtoReflect.Descriptor instead.
 func (*RevokeCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{80}
+	return file_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *RevokeCertificateResponse) GetCertificates() []*IssuedCertificate {
@@ -5812,7 +5913,7 @@ type RevocationListRequest struct {
 
 func (x *RevocationListRequest) Reset() {
 	*x = RevocationListRequest{}
-	mi := &file_admin_proto_msgTypes[81]
+	mi := &file_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5824,7 +5925,7 @@ func (x *RevocationListRequest) String() string {
 func (*RevocationListRequest) ProtoMessage() {}
 
 func (x *RevocationListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[81]
+	mi := &file_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5837,7 +5938,7 @@ func (x *RevocationListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevocationListRequest.ProtoReflect.Descriptor instead.
 func (*RevocationListRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{81}
+	return file_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *RevocationListRequest) GetIssuer() string {
@@ -5856,7 +5957,7 @@ type RevocationListResponse struct {
 
 func (x *RevocationListResponse) Reset() {
 	*x = RevocationListResponse{}
-	mi := &file_admin_proto_msgTypes[82]
+	mi := &file_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5868,7 +5969,7 @@ func (x *RevocationListResponse) String() string {
 func (*RevocationListResponse) ProtoMessage() {}
 
 func (x *RevocationListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[82]
+	mi := &file_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5881,7 +5982,7 @@ func (x *RevocationListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevocationListResponse.ProtoReflect.Descriptor instead.
 func (*RevocationListResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{82}
+	return file_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *RevocationListResponse) GetDer() []byte {
@@ -5902,7 +6003,7 @@ type AuditRequest struct {
 
 func (x *AuditRequest) Reset() {
 	*x = AuditRequest{}
-	mi := &file_admin_proto_msgTypes[83]
+	mi := &file_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5914,7 +6015,7 @@ func (x *AuditRequest) String() string {
 func (*AuditRequest) ProtoMessage() {}
 
 func (x *AuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[83]
+	mi := &file_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5927,7 +6028,7 @@ func (x *AuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRequest.ProtoReflect.Descriptor instead.
 func (*AuditRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{83}
+	return file_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *AuditRequest) GetSince() *timestamppb.Timestamp {
@@ -5953,7 +6054,7 @@ type AuditResponse struct {
 
 func (x *AuditResponse) Reset() {
 	*x = AuditResponse{}
-	mi := &file_admin_proto_msgTypes[84]
+	mi := &file_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5965,7 +6066,7 @@ func (x *AuditResponse) String() string {
 func (*AuditResponse) ProtoMessage() {}
 
 func (x *AuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[84]
+	mi := &file_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5978,7 +6079,7 @@ func (x *AuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditResponse.ProtoReflect.Descriptor instead.
 func (*AuditResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{84}
+	return file_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *AuditResponse) GetEvents() []*AuditEvent {
@@ -6014,7 +6115,7 @@ type AuditEvent struct {
 
 func (x *AuditEvent) Reset() {
 	*x = AuditEvent{}
-	mi := &file_admin_proto_msgTypes[85]
+	mi := &file_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6026,7 +6127,7 @@ func (x *AuditEvent) String() string {
 func (*AuditEvent) ProtoMessage() {}
 
 func (x *AuditEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[85]
+	mi := &file_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6039,7 +6140,7 @@ func (x *AuditEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEvent.ProtoReflect.Descriptor instead.
 func (*AuditEvent) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{85}
+	return file_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *AuditEvent) GetTime() *timestamppb.Timestamp {
@@ -6181,7 +6282,7 @@ type ClusterKey struct {
 
 func (x *ClusterKey) Reset() {
 	*x = ClusterKey{}
-	mi := &file_admin_proto_msgTypes[86]
+	mi := &file_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6193,7 +6294,7 @@ func (x *ClusterKey) String() string {
 func (*ClusterKey) ProtoMessage() {}
 
 func (x *ClusterKey) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[86]
+	mi := &file_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6206,7 +6307,7 @@ func (x *ClusterKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterKey.ProtoReflect.Descriptor instead.
 func (*ClusterKey) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{86}
+	return file_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ClusterKey) GetId() string {
@@ -6283,7 +6384,7 @@ type LockCARequest struct {
 
 func (x *LockCARequest) Reset() {
 	*x = LockCARequest{}
-	mi := &file_admin_proto_msgTypes[87]
+	mi := &file_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6295,7 +6396,7 @@ func (x *LockCARequest) String() string {
 func (*LockCARequest) ProtoMessage() {}
 
 func (x *LockCARequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[87]
+	mi := &file_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6308,7 +6409,7 @@ func (x *LockCARequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockCARequest.ProtoReflect.Descriptor instead.
 func (*LockCARequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{87}
+	return file_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *LockCARequest) GetRemoveFile() bool {
@@ -6326,7 +6427,7 @@ type LockCAResponse struct {
 
 func (x *LockCAResponse) Reset() {
 	*x = LockCAResponse{}
-	mi := &file_admin_proto_msgTypes[88]
+	mi := &file_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6338,7 +6439,7 @@ func (x *LockCAResponse) String() string {
 func (*LockCAResponse) ProtoMessage() {}
 
 func (x *LockCAResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[88]
+	mi := &file_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6351,7 +6452,7 @@ func (x *LockCAResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockCAResponse.ProtoReflect.Descriptor instead.
 func (*LockCAResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{88}
+	return file_admin_proto_rawDescGZIP(), []int{90}
 }
 
 type UnlockCARequest struct {
@@ -6365,7 +6466,7 @@ type UnlockCARequest struct {
 
 func (x *UnlockCARequest) Reset() {
 	*x = UnlockCARequest{}
-	mi := &file_admin_proto_msgTypes[89]
+	mi := &file_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6377,7 +6478,7 @@ func (x *UnlockCARequest) String() string {
 func (*UnlockCARequest) ProtoMessage() {}
 
 func (x *UnlockCARequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[89]
+	mi := &file_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6390,7 +6491,7 @@ func (x *UnlockCARequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnlockCARequest.ProtoReflect.Descriptor instead.
 func (*UnlockCARequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{89}
+	return file_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *UnlockCARequest) GetKeys() []byte {
@@ -6409,7 +6510,7 @@ type UnlockCAResponse struct {
 
 func (x *UnlockCAResponse) Reset() {
 	*x = UnlockCAResponse{}
-	mi := &file_admin_proto_msgTypes[90]
+	mi := &file_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6421,7 +6522,7 @@ func (x *UnlockCAResponse) String() string {
 func (*UnlockCAResponse) ProtoMessage() {}
 
 func (x *UnlockCAResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[90]
+	mi := &file_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6434,7 +6535,7 @@ func (x *UnlockCAResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnlockCAResponse.ProtoReflect.Descriptor instead.
 func (*UnlockCAResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{90}
+	return file_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *UnlockCAResponse) GetId() string {
@@ -6455,7 +6556,7 @@ type RotateClusterKeyRequest struct {
 
 func (x *RotateClusterKeyRequest) Reset() {
 	*x = RotateClusterKeyRequest{}
-	mi := &file_admin_proto_msgTypes[91]
+	mi := &file_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6467,7 +6568,7 @@ func (x *RotateClusterKeyRequest) String() string {
 func (*RotateClusterKeyRequest) ProtoMessage() {}
 
 func (x *RotateClusterKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[91]
+	mi := &file_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6480,7 +6581,7 @@ func (x *RotateClusterKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateClusterKeyRequest.ProtoReflect.Descriptor instead.
 func (*RotateClusterKeyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{91}
+	return file_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *RotateClusterKeyRequest) GetPatienceSeconds() int64 {
@@ -6502,7 +6603,7 @@ type RotateClusterKeyResponse struct {
 
 func (x *RotateClusterKeyResponse) Reset() {
 	*x = RotateClusterKeyResponse{}
-	mi := &file_admin_proto_msgTypes[92]
+	mi := &file_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6514,7 +6615,7 @@ func (x *RotateClusterKeyResponse) String() string {
 func (*RotateClusterKeyResponse) ProtoMessage() {}
 
 func (x *RotateClusterKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[92]
+	mi := &file_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6527,7 +6628,7 @@ func (x *RotateClusterKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateClusterKeyResponse.ProtoReflect.Descriptor instead.
 func (*RotateClusterKeyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{92}
+	return file_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *RotateClusterKeyResponse) GetOld() string {
@@ -6559,7 +6660,7 @@ type ExportClusterKeyRequest struct {
 
 func (x *ExportClusterKeyRequest) Reset() {
 	*x = ExportClusterKeyRequest{}
-	mi := &file_admin_proto_msgTypes[93]
+	mi := &file_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6571,7 +6672,7 @@ func (x *ExportClusterKeyRequest) String() string {
 func (*ExportClusterKeyRequest) ProtoMessage() {}
 
 func (x *ExportClusterKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[93]
+	mi := &file_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6584,7 +6685,7 @@ func (x *ExportClusterKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportClusterKeyRequest.ProtoReflect.Descriptor instead.
 func (*ExportClusterKeyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{93}
+	return file_admin_proto_rawDescGZIP(), []int{95}
 }
 
 type ExportClusterKeyResponse struct {
@@ -6599,7 +6700,7 @@ type ExportClusterKeyResponse struct {
 
 func (x *ExportClusterKeyResponse) Reset() {
 	*x = ExportClusterKeyResponse{}
-	mi := &file_admin_proto_msgTypes[94]
+	mi := &file_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6611,7 +6712,7 @@ func (x *ExportClusterKeyResponse) String() string {
 func (*ExportClusterKeyResponse) ProtoMessage() {}
 
 func (x *ExportClusterKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[94]
+	mi := &file_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6624,7 +6725,7 @@ func (x *ExportClusterKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportClusterKeyResponse.ProtoReflect.Descriptor instead.
 func (*ExportClusterKeyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{94}
+	return file_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *ExportClusterKeyResponse) GetKeys() []byte {
@@ -6650,7 +6751,7 @@ type ConfirmExportRequest struct {
 
 func (x *ConfirmExportRequest) Reset() {
 	*x = ConfirmExportRequest{}
-	mi := &file_admin_proto_msgTypes[95]
+	mi := &file_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6662,7 +6763,7 @@ func (x *ConfirmExportRequest) String() string {
 func (*ConfirmExportRequest) ProtoMessage() {}
 
 func (x *ConfirmExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[95]
+	mi := &file_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6675,7 +6776,7 @@ func (x *ConfirmExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmExportRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmExportRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{95}
+	return file_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *ConfirmExportRequest) GetId() string {
@@ -6693,7 +6794,7 @@ type ConfirmExportResponse struct {
 
 func (x *ConfirmExportResponse) Reset() {
 	*x = ConfirmExportResponse{}
-	mi := &file_admin_proto_msgTypes[96]
+	mi := &file_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6705,7 +6806,7 @@ func (x *ConfirmExportResponse) String() string {
 func (*ConfirmExportResponse) ProtoMessage() {}
 
 func (x *ConfirmExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[96]
+	mi := &file_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6718,7 +6819,7 @@ func (x *ConfirmExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmExportResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmExportResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{96}
+	return file_admin_proto_rawDescGZIP(), []int{98}
 }
 
 type RemovePlainKeyRequest struct {
@@ -6729,7 +6830,7 @@ type RemovePlainKeyRequest struct {
 
 func (x *RemovePlainKeyRequest) Reset() {
 	*x = RemovePlainKeyRequest{}
-	mi := &file_admin_proto_msgTypes[97]
+	mi := &file_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6741,7 +6842,7 @@ func (x *RemovePlainKeyRequest) String() string {
 func (*RemovePlainKeyRequest) ProtoMessage() {}
 
 func (x *RemovePlainKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[97]
+	mi := &file_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6754,7 +6855,7 @@ func (x *RemovePlainKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePlainKeyRequest.ProtoReflect.Descriptor instead.
 func (*RemovePlainKeyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{97}
+	return file_admin_proto_rawDescGZIP(), []int{99}
 }
 
 type RemovePlainKeyResponse struct {
@@ -6765,7 +6866,7 @@ type RemovePlainKeyResponse struct {
 
 func (x *RemovePlainKeyResponse) Reset() {
 	*x = RemovePlainKeyResponse{}
-	mi := &file_admin_proto_msgTypes[98]
+	mi := &file_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6777,7 +6878,7 @@ func (x *RemovePlainKeyResponse) String() string {
 func (*RemovePlainKeyResponse) ProtoMessage() {}
 
 func (x *RemovePlainKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[98]
+	mi := &file_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6790,7 +6891,7 @@ func (x *RemovePlainKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePlainKeyResponse.ProtoReflect.Descriptor instead.
 func (*RemovePlainKeyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{98}
+	return file_admin_proto_rawDescGZIP(), []int{100}
 }
 
 type ClusterKeyRequest struct {
@@ -6804,7 +6905,7 @@ type ClusterKeyRequest struct {
 
 func (x *ClusterKeyRequest) Reset() {
 	*x = ClusterKeyRequest{}
-	mi := &file_admin_proto_msgTypes[99]
+	mi := &file_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6816,7 +6917,7 @@ func (x *ClusterKeyRequest) String() string {
 func (*ClusterKeyRequest) ProtoMessage() {}
 
 func (x *ClusterKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[99]
+	mi := &file_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6829,7 +6930,7 @@ func (x *ClusterKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterKeyRequest.ProtoReflect.Descriptor instead.
 func (*ClusterKeyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{99}
+	return file_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *ClusterKeyRequest) GetWant() string {
@@ -6855,7 +6956,7 @@ type ClusterKeyResponse struct {
 
 func (x *ClusterKeyResponse) Reset() {
 	*x = ClusterKeyResponse{}
-	mi := &file_admin_proto_msgTypes[100]
+	mi := &file_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6867,7 +6968,7 @@ func (x *ClusterKeyResponse) String() string {
 func (*ClusterKeyResponse) ProtoMessage() {}
 
 func (x *ClusterKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[100]
+	mi := &file_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6880,7 +6981,7 @@ func (x *ClusterKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterKeyResponse.ProtoReflect.Descriptor instead.
 func (*ClusterKeyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{100}
+	return file_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *ClusterKeyResponse) GetSealed() []byte {
@@ -6920,7 +7021,7 @@ type Incarnation struct {
 
 func (x *Incarnation) Reset() {
 	*x = Incarnation{}
-	mi := &file_admin_proto_msgTypes[101]
+	mi := &file_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6932,7 +7033,7 @@ func (x *Incarnation) String() string {
 func (*Incarnation) ProtoMessage() {}
 
 func (x *Incarnation) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[101]
+	mi := &file_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6945,7 +7046,7 @@ func (x *Incarnation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Incarnation.ProtoReflect.Descriptor instead.
 func (*Incarnation) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{101}
+	return file_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *Incarnation) GetId() uint64 {
@@ -7031,7 +7132,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_admin_proto_msgTypes[102]
+	mi := &file_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7043,7 +7144,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[102]
+	mi := &file_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7056,7 +7157,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{102}
+	return file_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *IdentifyRequest) GetCaller() *Incarnation {
@@ -7094,7 +7195,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_admin_proto_msgTypes[103]
+	mi := &file_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7106,7 +7207,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[103]
+	mi := &file_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7119,7 +7220,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{103}
+	return file_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *IdentifyResponse) GetCalled() *Incarnation {
@@ -7159,7 +7260,7 @@ type RefusedIncarnation struct {
 
 func (x *RefusedIncarnation) Reset() {
 	*x = RefusedIncarnation{}
-	mi := &file_admin_proto_msgTypes[104]
+	mi := &file_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7171,7 +7272,7 @@ func (x *RefusedIncarnation) String() string {
 func (*RefusedIncarnation) ProtoMessage() {}
 
 func (x *RefusedIncarnation) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[104]
+	mi := &file_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7184,7 +7285,7 @@ func (x *RefusedIncarnation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefusedIncarnation.ProtoReflect.Descriptor instead.
 func (*RefusedIncarnation) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{104}
+	return file_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *RefusedIncarnation) GetMember() uint64 {
@@ -7235,7 +7336,7 @@ type Moment struct {
 
 func (x *Moment) Reset() {
 	*x = Moment{}
-	mi := &file_admin_proto_msgTypes[105]
+	mi := &file_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7247,7 +7348,7 @@ func (x *Moment) String() string {
 func (*Moment) ProtoMessage() {}
 
 func (x *Moment) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[105]
+	mi := &file_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7260,7 +7361,7 @@ func (x *Moment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Moment.ProtoReflect.Descriptor instead.
 func (*Moment) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{105}
+	return file_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *Moment) GetRevision() int64 {
@@ -7294,7 +7395,7 @@ type ChangesRequest struct {
 
 func (x *ChangesRequest) Reset() {
 	*x = ChangesRequest{}
-	mi := &file_admin_proto_msgTypes[106]
+	mi := &file_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7306,7 +7407,7 @@ func (x *ChangesRequest) String() string {
 func (*ChangesRequest) ProtoMessage() {}
 
 func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[106]
+	mi := &file_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7319,7 +7420,7 @@ func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesRequest.ProtoReflect.Descriptor instead.
 func (*ChangesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{106}
+	return file_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *ChangesRequest) GetKey() []byte {
@@ -7370,7 +7471,7 @@ type ChangesResponse struct {
 
 func (x *ChangesResponse) Reset() {
 	*x = ChangesResponse{}
-	mi := &file_admin_proto_msgTypes[107]
+	mi := &file_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7382,7 +7483,7 @@ func (x *ChangesResponse) String() string {
 func (*ChangesResponse) ProtoMessage() {}
 
 func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[107]
+	mi := &file_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7395,7 +7496,7 @@ func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesResponse.ProtoReflect.Descriptor instead.
 func (*ChangesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{107}
+	return file_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *ChangesResponse) GetChanges() []*Change {
@@ -7440,7 +7541,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_admin_proto_msgTypes[108]
+	mi := &file_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7452,7 +7553,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[108]
+	mi := &file_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7465,7 +7566,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{108}
+	return file_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *Change) GetKey() []byte {
@@ -7543,7 +7644,7 @@ type LocateRequest struct {
 
 func (x *LocateRequest) Reset() {
 	*x = LocateRequest{}
-	mi := &file_admin_proto_msgTypes[109]
+	mi := &file_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7555,7 +7656,7 @@ func (x *LocateRequest) String() string {
 func (*LocateRequest) ProtoMessage() {}
 
 func (x *LocateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[109]
+	mi := &file_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7568,7 +7669,7 @@ func (x *LocateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateRequest.ProtoReflect.Descriptor instead.
 func (*LocateRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{109}
+	return file_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *LocateRequest) GetRevision() int64 {
@@ -7600,7 +7701,7 @@ type LocateResponse struct {
 
 func (x *LocateResponse) Reset() {
 	*x = LocateResponse{}
-	mi := &file_admin_proto_msgTypes[110]
+	mi := &file_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7612,7 +7713,7 @@ func (x *LocateResponse) String() string {
 func (*LocateResponse) ProtoMessage() {}
 
 func (x *LocateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[110]
+	mi := &file_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7625,7 +7726,7 @@ func (x *LocateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateResponse.ProtoReflect.Descriptor instead.
 func (*LocateResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{110}
+	return file_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *LocateResponse) GetAt() *Moment {
@@ -7747,7 +7848,11 @@ const file_admin_proto_rawDesc = "" +
 	"\adiscard\x18\x05 \x01(\bR\adiscard\"a\n" +
 	"\x12LogInAgentResponse\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x127\n" +
-	"\tnot_after\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\",\n" +
+	"\tnot_after\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\"H\n" +
+	"\x15AddAgentAccessRequest\x12/\n" +
+	"\x04rule\x18\x01 \x01(\v2\x1b.cleat.admin.v1.AgentAccessR\x04rule\";\n" +
+	"\x16AddAgentAccessResponse\x12!\n" +
+	"\flisten_agent\x18\x01 \x01(\tR\vlistenAgent\",\n" +
 	"\x18RemoveAgentAccessRequest\x12\x10\n" +
 	"\x03who\x18\x01 \x01(\tR\x03who\"\x1b\n" +
 	"\x19RemoveAgentAccessResponse\"\x1a\n" +
@@ -7870,7 +7975,7 @@ const file_admin_proto_rawDesc = "" +
 	"\alearner\x18\x05 \x01(\bR\alearner\"C\n" +
 	"\rStatusRequest\x12\x18\n" +
 	"\amembers\x18\x01 \x01(\bR\amembers\x12\x18\n" +
-	"\ametrics\x18\x02 \x03(\tR\ametrics\"\x84\r\n" +
+	"\ametrics\x18\x02 \x03(\tR\ametrics\"\xc4\r\n" +
 	"\x0eStatusResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x1d\n" +
 	"\n" +
@@ -7916,7 +8021,8 @@ const file_admin_proto_rawDesc = "" +
 	"\x06voters\x18* \x01(\x03R\x06voters\x120\n" +
 	"\awaiting\x18+ \x01(\v2\x16.cleat.admin.v1.NoticeR\awaiting\x12&\n" +
 	"\x0fjoins_by_itself\x18, \x01(\bR\rjoinsByItself\x120\n" +
-	"\x06limits\x18- \x03(\v2\x18.cleat.admin.v1.LimitUseR\x06limits\"|\n" +
+	"\x06limits\x18- \x03(\v2\x18.cleat.admin.v1.LimitUseR\x06limits\x12>\n" +
+	"\flocal_access\x18. \x03(\v2\x1b.cleat.admin.v1.AgentAccessR\vlocalAccess\"|\n" +
 	"\n" +
 	"DataFormat\x12\x18\n" +
 	"\acurrent\x18\x01 \x01(\rR\acurrent\x12\x12\n" +
@@ -8245,7 +8351,7 @@ const file_admin_proto_rawDesc = "" +
 	"\x02at\x18\x01 \x01(\v2\x16.cleat.admin.v1.MomentR\x02at\x12.\n" +
 	"\x06oldest\x18\x02 \x01(\v2\x16.cleat.admin.v1.MomentR\x06oldest\x12.\n" +
 	"\x06newest\x18\x03 \x01(\v2\x16.cleat.admin.v1.MomentR\x06newest\x12,\n" +
-	"\x05timed\x18\x04 \x01(\v2\x16.cleat.admin.v1.MomentR\x05timed2\xce\x13\n" +
+	"\x05timed\x18\x04 \x01(\v2\x16.cleat.admin.v1.MomentR\x05timed2\xaf\x14\n" +
 	"\x05Admin\x12e\n" +
 	"\x10IssueCertificate\x12'.cleat.admin.v1.IssueCertificateRequest\x1a(.cleat.admin.v1.IssueCertificateResponse\x12G\n" +
 	"\x06Status\x12\x1d.cleat.admin.v1.StatusRequest\x1a\x1e.cleat.admin.v1.StatusResponse\x12G\n" +
@@ -8276,7 +8382,8 @@ const file_admin_proto_rawDesc = "" +
 	"\rConfirmExport\x12$.cleat.admin.v1.ConfirmExportRequest\x1a%.cleat.admin.v1.ConfirmExportResponse\x12_\n" +
 	"\x0eRemovePlainKey\x12%.cleat.admin.v1.RemovePlainKeyRequest\x1a&.cleat.admin.v1.RemovePlainKeyResponse\x12S\n" +
 	"\n" +
-	"LogInAgent\x12!.cleat.admin.v1.LogInAgentRequest\x1a\".cleat.admin.v1.LogInAgentResponse\x12h\n" +
+	"LogInAgent\x12!.cleat.admin.v1.LogInAgentRequest\x1a\".cleat.admin.v1.LogInAgentResponse\x12_\n" +
+	"\x0eAddAgentAccess\x12%.cleat.admin.v1.AddAgentAccessRequest\x1a&.cleat.admin.v1.AddAgentAccessResponse\x12h\n" +
 	"\x11RemoveAgentAccess\x12(.cleat.admin.v1.RemoveAgentAccessRequest\x1a).cleat.admin.v1.RemoveAgentAccessResponse\x12V\n" +
 	"\vLogOutAgent\x12\".cleat.admin.v1.LogOutAgentRequest\x1a#.cleat.admin.v1.LogOutAgentResponse2\x9c\x01\n" +
 	"\x05Entry\x12M\n" +
@@ -8305,7 +8412,7 @@ func file_admin_proto_rawDescGZIP() []byte {
 	return file_admin_proto_rawDescData
 }
 
-var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 111)
+var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 113)
 var file_admin_proto_goTypes = []any{
 	(*IssueCertificateRequest)(nil),   // 0: cleat.admin.v1.IssueCertificateRequest
 	(*IssueCertificateResponse)(nil),  // 1: cleat.admin.v1.IssueCertificateResponse
@@ -8326,278 +8433,284 @@ var file_admin_proto_goTypes = []any{
 	(*JoinResponse)(nil),              // 16: cleat.admin.v1.JoinResponse
 	(*LogInAgentRequest)(nil),         // 17: cleat.admin.v1.LogInAgentRequest
 	(*LogInAgentResponse)(nil),        // 18: cleat.admin.v1.LogInAgentResponse
-	(*RemoveAgentAccessRequest)(nil),  // 19: cleat.admin.v1.RemoveAgentAccessRequest
-	(*RemoveAgentAccessResponse)(nil), // 20: cleat.admin.v1.RemoveAgentAccessResponse
-	(*LogOutAgentRequest)(nil),        // 21: cleat.admin.v1.LogOutAgentRequest
-	(*LogOutAgentResponse)(nil),       // 22: cleat.admin.v1.LogOutAgentResponse
-	(*RecoverRequest)(nil),            // 23: cleat.admin.v1.RecoverRequest
-	(*RecoverResponse)(nil),           // 24: cleat.admin.v1.RecoverResponse
-	(*ReloadRequest)(nil),             // 25: cleat.admin.v1.ReloadRequest
-	(*ReloadResponse)(nil),            // 26: cleat.admin.v1.ReloadResponse
-	(*Setting)(nil),                   // 27: cleat.admin.v1.Setting
-	(*CAStatusRequest)(nil),           // 28: cleat.admin.v1.CAStatusRequest
-	(*CAStatusResponse)(nil),          // 29: cleat.admin.v1.CAStatusResponse
-	(*CACertificate)(nil),             // 30: cleat.admin.v1.CACertificate
-	(*CARotation)(nil),                // 31: cleat.admin.v1.CARotation
-	(*CAMember)(nil),                  // 32: cleat.admin.v1.CAMember
-	(*CAHanging)(nil),                 // 33: cleat.admin.v1.CAHanging
-	(*RotateCARequest)(nil),           // 34: cleat.admin.v1.RotateCARequest
-	(*RequestCARequest)(nil),          // 35: cleat.admin.v1.RequestCARequest
-	(*RequestCAResponse)(nil),         // 36: cleat.admin.v1.RequestCAResponse
-	(*ImportCARequest)(nil),           // 37: cleat.admin.v1.ImportCARequest
-	(*DiscoverRequest)(nil),           // 38: cleat.admin.v1.DiscoverRequest
-	(*DiscoverResponse)(nil),          // 39: cleat.admin.v1.DiscoverResponse
-	(*AdmitRequest)(nil),              // 40: cleat.admin.v1.AdmitRequest
-	(*AdmitResponse)(nil),             // 41: cleat.admin.v1.AdmitResponse
-	(*ArriveRequest)(nil),             // 42: cleat.admin.v1.ArriveRequest
-	(*ArriveResponse)(nil),            // 43: cleat.admin.v1.ArriveResponse
-	(*DismissRequest)(nil),            // 44: cleat.admin.v1.DismissRequest
-	(*DismissResponse)(nil),           // 45: cleat.admin.v1.DismissResponse
-	(*Member)(nil),                    // 46: cleat.admin.v1.Member
-	(*StatusRequest)(nil),             // 47: cleat.admin.v1.StatusRequest
-	(*StatusResponse)(nil),            // 48: cleat.admin.v1.StatusResponse
-	(*DataFormat)(nil),                // 49: cleat.admin.v1.DataFormat
-	(*OlderMember)(nil),               // 50: cleat.admin.v1.OlderMember
-	(*ClientTLS)(nil),                 // 51: cleat.admin.v1.ClientTLS
-	(*CertificateIssuer)(nil),         // 52: cleat.admin.v1.CertificateIssuer
-	(*Notice)(nil),                    // 53: cleat.admin.v1.Notice
-	(*BackupSchedule)(nil),            // 54: cleat.admin.v1.BackupSchedule
-	(*OtherHistory)(nil),              // 55: cleat.admin.v1.OtherHistory
-	(*ContinuousBackup)(nil),          // 56: cleat.admin.v1.ContinuousBackup
-	(*KeptData)(nil),                  // 57: cleat.admin.v1.KeptData
-	(*DeleteKeptRequest)(nil),         // 58: cleat.admin.v1.DeleteKeptRequest
-	(*DeleteKeptResponse)(nil),        // 59: cleat.admin.v1.DeleteKeptResponse
-	(*OtherCluster)(nil),              // 60: cleat.admin.v1.OtherCluster
-	(*Agent)(nil),                     // 61: cleat.admin.v1.Agent
-	(*AgentAccess)(nil),               // 62: cleat.admin.v1.AgentAccess
-	(*AgentUser)(nil),                 // 63: cleat.admin.v1.AgentUser
-	(*Process)(nil),                   // 64: cleat.admin.v1.Process
-	(*MemberStatus)(nil),              // 65: cleat.admin.v1.MemberStatus
-	(*CorruptMember)(nil),             // 66: cleat.admin.v1.CorruptMember
-	(*Alarm)(nil),                     // 67: cleat.admin.v1.Alarm
-	(*Doors)(nil),                     // 68: cleat.admin.v1.Doors
-	(*Certificate)(nil),               // 69: cleat.admin.v1.Certificate
-	(*Raft)(nil),                      // 70: cleat.admin.v1.Raft
-	(*LagReport)(nil),                 // 71: cleat.admin.v1.LagReport
-	(*Lag)(nil),                       // 72: cleat.admin.v1.Lag
-	(*Database)(nil),                  // 73: cleat.admin.v1.Database
-	(*Space)(nil),                     // 74: cleat.admin.v1.Space
-	(*ListCertificatesRequest)(nil),   // 75: cleat.admin.v1.ListCertificatesRequest
-	(*ListCertificatesResponse)(nil),  // 76: cleat.admin.v1.ListCertificatesResponse
-	(*IssuedCertificate)(nil),         // 77: cleat.admin.v1.IssuedCertificate
-	(*Revocation)(nil),                // 78: cleat.admin.v1.Revocation
-	(*RevokeCertificateRequest)(nil),  // 79: cleat.admin.v1.RevokeCertificateRequest
-	(*RevokeCertificateResponse)(nil), // 80: cleat.admin.v1.RevokeCertificateResponse
-	(*RevocationListRequest)(nil),     // 81: cleat.admin.v1.RevocationListRequest
-	(*RevocationListResponse)(nil),    // 82: cleat.admin.v1.RevocationListResponse
-	(*AuditRequest)(nil),              // 83: cleat.admin.v1.AuditRequest
-	(*AuditResponse)(nil),             // 84: cleat.admin.v1.AuditResponse
-	(*AuditEvent)(nil),                // 85: cleat.admin.v1.AuditEvent
-	(*ClusterKey)(nil),                // 86: cleat.admin.v1.ClusterKey
-	(*LockCARequest)(nil),             // 87: cleat.admin.v1.LockCARequest
-	(*LockCAResponse)(nil),            // 88: cleat.admin.v1.LockCAResponse
-	(*UnlockCARequest)(nil),           // 89: cleat.admin.v1.UnlockCARequest
-	(*UnlockCAResponse)(nil),          // 90: cleat.admin.v1.UnlockCAResponse
-	(*RotateClusterKeyRequest)(nil),   // 91: cleat.admin.v1.RotateClusterKeyRequest
-	(*RotateClusterKeyResponse)(nil),  // 92: cleat.admin.v1.RotateClusterKeyResponse
-	(*ExportClusterKeyRequest)(nil),   // 93: cleat.admin.v1.ExportClusterKeyRequest
-	(*ExportClusterKeyResponse)(nil),  // 94: cleat.admin.v1.ExportClusterKeyResponse
-	(*ConfirmExportRequest)(nil),      // 95: cleat.admin.v1.ConfirmExportRequest
-	(*ConfirmExportResponse)(nil),     // 96: cleat.admin.v1.ConfirmExportResponse
-	(*RemovePlainKeyRequest)(nil),     // 97: cleat.admin.v1.RemovePlainKeyRequest
-	(*RemovePlainKeyResponse)(nil),    // 98: cleat.admin.v1.RemovePlainKeyResponse
-	(*ClusterKeyRequest)(nil),         // 99: cleat.admin.v1.ClusterKeyRequest
-	(*ClusterKeyResponse)(nil),        // 100: cleat.admin.v1.ClusterKeyResponse
-	(*Incarnation)(nil),               // 101: cleat.admin.v1.Incarnation
-	(*IdentifyRequest)(nil),           // 102: cleat.admin.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),          // 103: cleat.admin.v1.IdentifyResponse
-	(*RefusedIncarnation)(nil),        // 104: cleat.admin.v1.RefusedIncarnation
-	(*Moment)(nil),                    // 105: cleat.admin.v1.Moment
-	(*ChangesRequest)(nil),            // 106: cleat.admin.v1.ChangesRequest
-	(*ChangesResponse)(nil),           // 107: cleat.admin.v1.ChangesResponse
-	(*Change)(nil),                    // 108: cleat.admin.v1.Change
-	(*LocateRequest)(nil),             // 109: cleat.admin.v1.LocateRequest
-	(*LocateResponse)(nil),            // 110: cleat.admin.v1.LocateResponse
-	(*timestamppb.Timestamp)(nil),     // 111: google.protobuf.Timestamp
-	(*Turn)(nil),                      // 112: cleat.admin.v1.Turn
-	(*LimitUse)(nil),                  // 113: cleat.admin.v1.LimitUse
-	(*durationpb.Duration)(nil),       // 114: google.protobuf.Duration
+	(*AddAgentAccessRequest)(nil),     // 19: cleat.admin.v1.AddAgentAccessRequest
+	(*AddAgentAccessResponse)(nil),    // 20: cleat.admin.v1.AddAgentAccessResponse
+	(*RemoveAgentAccessRequest)(nil),  // 21: cleat.admin.v1.RemoveAgentAccessRequest
+	(*RemoveAgentAccessResponse)(nil), // 22: cleat.admin.v1.RemoveAgentAccessResponse
+	(*LogOutAgentRequest)(nil),        // 23: cleat.admin.v1.LogOutAgentRequest
+	(*LogOutAgentResponse)(nil),       // 24: cleat.admin.v1.LogOutAgentResponse
+	(*RecoverRequest)(nil),            // 25: cleat.admin.v1.RecoverRequest
+	(*RecoverResponse)(nil),           // 26: cleat.admin.v1.RecoverResponse
+	(*ReloadRequest)(nil),             // 27: cleat.admin.v1.ReloadRequest
+	(*ReloadResponse)(nil),            // 28: cleat.admin.v1.ReloadResponse
+	(*Setting)(nil),                   // 29: cleat.admin.v1.Setting
+	(*CAStatusRequest)(nil),           // 30: cleat.admin.v1.CAStatusRequest
+	(*CAStatusResponse)(nil),          // 31: cleat.admin.v1.CAStatusResponse
+	(*CACertificate)(nil),             // 32: cleat.admin.v1.CACertificate
+	(*CARotation)(nil),                // 33: cleat.admin.v1.CARotation
+	(*CAMember)(nil),                  // 34: cleat.admin.v1.CAMember
+	(*CAHanging)(nil),                 // 35: cleat.admin.v1.CAHanging
+	(*RotateCARequest)(nil),           // 36: cleat.admin.v1.RotateCARequest
+	(*RequestCARequest)(nil),          // 37: cleat.admin.v1.RequestCARequest
+	(*RequestCAResponse)(nil),         // 38: cleat.admin.v1.RequestCAResponse
+	(*ImportCARequest)(nil),           // 39: cleat.admin.v1.ImportCARequest
+	(*DiscoverRequest)(nil),           // 40: cleat.admin.v1.DiscoverRequest
+	(*DiscoverResponse)(nil),          // 41: cleat.admin.v1.DiscoverResponse
+	(*AdmitRequest)(nil),              // 42: cleat.admin.v1.AdmitRequest
+	(*AdmitResponse)(nil),             // 43: cleat.admin.v1.AdmitResponse
+	(*ArriveRequest)(nil),             // 44: cleat.admin.v1.ArriveRequest
+	(*ArriveResponse)(nil),            // 45: cleat.admin.v1.ArriveResponse
+	(*DismissRequest)(nil),            // 46: cleat.admin.v1.DismissRequest
+	(*DismissResponse)(nil),           // 47: cleat.admin.v1.DismissResponse
+	(*Member)(nil),                    // 48: cleat.admin.v1.Member
+	(*StatusRequest)(nil),             // 49: cleat.admin.v1.StatusRequest
+	(*StatusResponse)(nil),            // 50: cleat.admin.v1.StatusResponse
+	(*DataFormat)(nil),                // 51: cleat.admin.v1.DataFormat
+	(*OlderMember)(nil),               // 52: cleat.admin.v1.OlderMember
+	(*ClientTLS)(nil),                 // 53: cleat.admin.v1.ClientTLS
+	(*CertificateIssuer)(nil),         // 54: cleat.admin.v1.CertificateIssuer
+	(*Notice)(nil),                    // 55: cleat.admin.v1.Notice
+	(*BackupSchedule)(nil),            // 56: cleat.admin.v1.BackupSchedule
+	(*OtherHistory)(nil),              // 57: cleat.admin.v1.OtherHistory
+	(*ContinuousBackup)(nil),          // 58: cleat.admin.v1.ContinuousBackup
+	(*KeptData)(nil),                  // 59: cleat.admin.v1.KeptData
+	(*DeleteKeptRequest)(nil),         // 60: cleat.admin.v1.DeleteKeptRequest
+	(*DeleteKeptResponse)(nil),        // 61: cleat.admin.v1.DeleteKeptResponse
+	(*OtherCluster)(nil),              // 62: cleat.admin.v1.OtherCluster
+	(*Agent)(nil),                     // 63: cleat.admin.v1.Agent
+	(*AgentAccess)(nil),               // 64: cleat.admin.v1.AgentAccess
+	(*AgentUser)(nil),                 // 65: cleat.admin.v1.AgentUser
+	(*Process)(nil),                   // 66: cleat.admin.v1.Process
+	(*MemberStatus)(nil),              // 67: cleat.admin.v1.MemberStatus
+	(*CorruptMember)(nil),             // 68: cleat.admin.v1.CorruptMember
+	(*Alarm)(nil),                     // 69: cleat.admin.v1.Alarm
+	(*Doors)(nil),                     // 70: cleat.admin.v1.Doors
+	(*Certificate)(nil),               // 71: cleat.admin.v1.Certificate
+	(*Raft)(nil),                      // 72: cleat.admin.v1.Raft
+	(*LagReport)(nil),                 // 73: cleat.admin.v1.LagReport
+	(*Lag)(nil),                       // 74: cleat.admin.v1.Lag
+	(*Database)(nil),                  // 75: cleat.admin.v1.Database
+	(*Space)(nil),                     // 76: cleat.admin.v1.Space
+	(*ListCertificatesRequest)(nil),   // 77: cleat.admin.v1.ListCertificatesRequest
+	(*ListCertificatesResponse)(nil),  // 78: cleat.admin.v1.ListCertificatesResponse
+	(*IssuedCertificate)(nil),         // 79: cleat.admin.v1.IssuedCertificate
+	(*Revocation)(nil),                // 80: cleat.admin.v1.Revocation
+	(*RevokeCertificateRequest)(nil),  // 81: cleat.admin.v1.RevokeCertificateRequest
+	(*RevokeCertificateResponse)(nil), // 82: cleat.admin.v1.RevokeCertificateResponse
+	(*RevocationListRequest)(nil),     // 83: cleat.admin.v1.RevocationListRequest
+	(*RevocationListResponse)(nil),    // 84: cleat.admin.v1.RevocationListResponse
+	(*AuditRequest)(nil),              // 85: cleat.admin.v1.AuditRequest
+	(*AuditResponse)(nil),             // 86: cleat.admin.v1.AuditResponse
+	(*AuditEvent)(nil),                // 87: cleat.admin.v1.AuditEvent
+	(*ClusterKey)(nil),                // 88: cleat.admin.v1.ClusterKey
+	(*LockCARequest)(nil),             // 89: cleat.admin.v1.LockCARequest
+	(*LockCAResponse)(nil),            // 90: cleat.admin.v1.LockCAResponse
+	(*UnlockCARequest)(nil),           // 91: cleat.admin.v1.UnlockCARequest
+	(*UnlockCAResponse)(nil),          // 92: cleat.admin.v1.UnlockCAResponse
+	(*RotateClusterKeyRequest)(nil),   // 93: cleat.admin.v1.RotateClusterKeyRequest
+	(*RotateClusterKeyResponse)(nil),  // 94: cleat.admin.v1.RotateClusterKeyResponse
+	(*ExportClusterKeyRequest)(nil),   // 95: cleat.admin.v1.ExportClusterKeyRequest
+	(*ExportClusterKeyResponse)(nil),  // 96: cleat.admin.v1.ExportClusterKeyResponse
+	(*ConfirmExportRequest)(nil),      // 97: cleat.admin.v1.ConfirmExportRequest
+	(*ConfirmExportResponse)(nil),     // 98: cleat.admin.v1.ConfirmExportResponse
+	(*RemovePlainKeyRequest)(nil),     // 99: cleat.admin.v1.RemovePlainKeyRequest
+	(*RemovePlainKeyResponse)(nil),    // 100: cleat.admin.v1.RemovePlainKeyResponse
+	(*ClusterKeyRequest)(nil),         // 101: cleat.admin.v1.ClusterKeyRequest
+	(*ClusterKeyResponse)(nil),        // 102: cleat.admin.v1.ClusterKeyResponse
+	(*Incarnation)(nil),               // 103: cleat.admin.v1.Incarnation
+	(*IdentifyRequest)(nil),           // 104: cleat.admin.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),          // 105: cleat.admin.v1.IdentifyResponse
+	(*RefusedIncarnation)(nil),        // 106: cleat.admin.v1.RefusedIncarnation
+	(*Moment)(nil),                    // 107: cleat.admin.v1.Moment
+	(*ChangesRequest)(nil),            // 108: cleat.admin.v1.ChangesRequest
+	(*ChangesResponse)(nil),           // 109: cleat.admin.v1.ChangesResponse
+	(*Change)(nil),                    // 110: cleat.admin.v1.Change
+	(*LocateRequest)(nil),             // 111: cleat.admin.v1.LocateRequest
+	(*LocateResponse)(nil),            // 112: cleat.admin.v1.LocateResponse
+	(*timestamppb.Timestamp)(nil),     // 113: google.protobuf.Timestamp
+	(*Turn)(nil),                      // 114: cleat.admin.v1.Turn
+	(*LimitUse)(nil),                  // 115: cleat.admin.v1.LimitUse
+	(*durationpb.Duration)(nil),       // 116: google.protobuf.Duration
 }
 var file_admin_proto_depIdxs = []int32{
-	111, // 0: cleat.admin.v1.IssueCertificateResponse.not_after:type_name -> google.protobuf.Timestamp
+	113, // 0: cleat.admin.v1.IssueCertificateResponse.not_after:type_name -> google.protobuf.Timestamp
 	8,   // 1: cleat.admin.v1.InviteResponse.info:type_name -> cleat.admin.v1.Token
 	8,   // 2: cleat.admin.v1.CreateTokenResponse.info:type_name -> cleat.admin.v1.Token
-	111, // 3: cleat.admin.v1.CreateStepTokenResponse.expires:type_name -> google.protobuf.Timestamp
-	111, // 4: cleat.admin.v1.Token.created:type_name -> google.protobuf.Timestamp
-	111, // 5: cleat.admin.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	111, // 6: cleat.admin.v1.Token.revoked:type_name -> google.protobuf.Timestamp
+	113, // 3: cleat.admin.v1.CreateStepTokenResponse.expires:type_name -> google.protobuf.Timestamp
+	113, // 4: cleat.admin.v1.Token.created:type_name -> google.protobuf.Timestamp
+	113, // 5: cleat.admin.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	113, // 6: cleat.admin.v1.Token.revoked:type_name -> google.protobuf.Timestamp
 	8,   // 7: cleat.admin.v1.ListTokensResponse.tokens:type_name -> cleat.admin.v1.Token
 	8,   // 8: cleat.admin.v1.RevokeTokenResponse.token:type_name -> cleat.admin.v1.Token
-	111, // 9: cleat.admin.v1.LogInAgentResponse.not_after:type_name -> google.protobuf.Timestamp
-	46,  // 10: cleat.admin.v1.RecoverResponse.removed:type_name -> cleat.admin.v1.Member
-	27,  // 11: cleat.admin.v1.ReloadResponse.changed:type_name -> cleat.admin.v1.Setting
-	27,  // 12: cleat.admin.v1.ReloadResponse.waiting:type_name -> cleat.admin.v1.Setting
-	30,  // 13: cleat.admin.v1.CAStatusResponse.roots:type_name -> cleat.admin.v1.CACertificate
-	30,  // 14: cleat.admin.v1.CAStatusResponse.intermediates:type_name -> cleat.admin.v1.CACertificate
-	31,  // 15: cleat.admin.v1.CAStatusResponse.rotation:type_name -> cleat.admin.v1.CARotation
-	111, // 16: cleat.admin.v1.CACertificate.not_before:type_name -> google.protobuf.Timestamp
-	111, // 17: cleat.admin.v1.CACertificate.not_after:type_name -> google.protobuf.Timestamp
-	111, // 18: cleat.admin.v1.CARotation.begun:type_name -> google.protobuf.Timestamp
-	32,  // 19: cleat.admin.v1.CARotation.members:type_name -> cleat.admin.v1.CAMember
-	33,  // 20: cleat.admin.v1.CARotation.hanging:type_name -> cleat.admin.v1.CAHanging
-	111, // 21: cleat.admin.v1.CAHanging.not_after:type_name -> google.protobuf.Timestamp
-	111, // 22: cleat.admin.v1.AdmitRequest.time:type_name -> google.protobuf.Timestamp
-	46,  // 23: cleat.admin.v1.ArriveResponse.members:type_name -> cleat.admin.v1.Member
-	68,  // 24: cleat.admin.v1.StatusResponse.doors:type_name -> cleat.admin.v1.Doors
-	69,  // 25: cleat.admin.v1.StatusResponse.certificates:type_name -> cleat.admin.v1.Certificate
-	70,  // 26: cleat.admin.v1.StatusResponse.raft:type_name -> cleat.admin.v1.Raft
-	73,  // 27: cleat.admin.v1.StatusResponse.database:type_name -> cleat.admin.v1.Database
-	74,  // 28: cleat.admin.v1.StatusResponse.space:type_name -> cleat.admin.v1.Space
-	111, // 29: cleat.admin.v1.StatusResponse.started:type_name -> google.protobuf.Timestamp
-	111, // 30: cleat.admin.v1.StatusResponse.time:type_name -> google.protobuf.Timestamp
-	67,  // 31: cleat.admin.v1.StatusResponse.alarms:type_name -> cleat.admin.v1.Alarm
-	65,  // 32: cleat.admin.v1.StatusResponse.members:type_name -> cleat.admin.v1.MemberStatus
-	64,  // 33: cleat.admin.v1.StatusResponse.process:type_name -> cleat.admin.v1.Process
-	104, // 34: cleat.admin.v1.StatusResponse.refused:type_name -> cleat.admin.v1.RefusedIncarnation
-	57,  // 35: cleat.admin.v1.StatusResponse.kept:type_name -> cleat.admin.v1.KeptData
-	60,  // 36: cleat.admin.v1.StatusResponse.other_clusters:type_name -> cleat.admin.v1.OtherCluster
-	54,  // 37: cleat.admin.v1.StatusResponse.backups:type_name -> cleat.admin.v1.BackupSchedule
-	86,  // 38: cleat.admin.v1.StatusResponse.cluster_key:type_name -> cleat.admin.v1.ClusterKey
-	53,  // 39: cleat.admin.v1.StatusResponse.notices:type_name -> cleat.admin.v1.Notice
-	51,  // 40: cleat.admin.v1.StatusResponse.client_tls:type_name -> cleat.admin.v1.ClientTLS
-	49,  // 41: cleat.admin.v1.StatusResponse.data_format:type_name -> cleat.admin.v1.DataFormat
-	61,  // 42: cleat.admin.v1.StatusResponse.agent:type_name -> cleat.admin.v1.Agent
-	112, // 43: cleat.admin.v1.StatusResponse.turn:type_name -> cleat.admin.v1.Turn
-	53,  // 44: cleat.admin.v1.StatusResponse.waiting:type_name -> cleat.admin.v1.Notice
-	113, // 45: cleat.admin.v1.StatusResponse.limits:type_name -> cleat.admin.v1.LimitUse
-	50,  // 46: cleat.admin.v1.DataFormat.older_members:type_name -> cleat.admin.v1.OlderMember
-	52,  // 47: cleat.admin.v1.ClientTLS.issuers:type_name -> cleat.admin.v1.CertificateIssuer
-	114, // 48: cleat.admin.v1.BackupSchedule.every:type_name -> google.protobuf.Duration
-	111, // 49: cleat.admin.v1.BackupSchedule.newest:type_name -> google.protobuf.Timestamp
-	56,  // 50: cleat.admin.v1.BackupSchedule.continuous:type_name -> cleat.admin.v1.ContinuousBackup
-	55,  // 51: cleat.admin.v1.BackupSchedule.foreign_writers:type_name -> cleat.admin.v1.OtherHistory
-	111, // 52: cleat.admin.v1.OtherHistory.last_time:type_name -> google.protobuf.Timestamp
-	114, // 53: cleat.admin.v1.ContinuousBackup.every:type_name -> google.protobuf.Duration
-	114, // 54: cleat.admin.v1.ContinuousBackup.exposure:type_name -> google.protobuf.Duration
-	114, // 55: cleat.admin.v1.ContinuousBackup.keep:type_name -> google.protobuf.Duration
-	62,  // 56: cleat.admin.v1.Agent.access:type_name -> cleat.admin.v1.AgentAccess
-	63,  // 57: cleat.admin.v1.Agent.users:type_name -> cleat.admin.v1.AgentUser
-	69,  // 58: cleat.admin.v1.AgentUser.certificate:type_name -> cleat.admin.v1.Certificate
-	48,  // 59: cleat.admin.v1.MemberStatus.status:type_name -> cleat.admin.v1.StatusResponse
-	114, // 60: cleat.admin.v1.MemberStatus.ahead:type_name -> google.protobuf.Duration
-	114, // 61: cleat.admin.v1.MemberStatus.round_trip:type_name -> google.protobuf.Duration
-	66,  // 62: cleat.admin.v1.MemberStatus.corrupt:type_name -> cleat.admin.v1.CorruptMember
-	111, // 63: cleat.admin.v1.Certificate.not_after:type_name -> google.protobuf.Timestamp
-	111, // 64: cleat.admin.v1.Certificate.not_before:type_name -> google.protobuf.Timestamp
-	71,  // 65: cleat.admin.v1.Raft.lag_report:type_name -> cleat.admin.v1.LagReport
-	72,  // 66: cleat.admin.v1.LagReport.members:type_name -> cleat.admin.v1.Lag
-	114, // 67: cleat.admin.v1.Database.source_lag:type_name -> google.protobuf.Duration
-	77,  // 68: cleat.admin.v1.ListCertificatesResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
-	111, // 69: cleat.admin.v1.IssuedCertificate.not_before:type_name -> google.protobuf.Timestamp
-	111, // 70: cleat.admin.v1.IssuedCertificate.not_after:type_name -> google.protobuf.Timestamp
-	78,  // 71: cleat.admin.v1.IssuedCertificate.revoked:type_name -> cleat.admin.v1.Revocation
-	111, // 72: cleat.admin.v1.Revocation.time:type_name -> google.protobuf.Timestamp
-	77,  // 73: cleat.admin.v1.RevokeCertificateResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
-	111, // 74: cleat.admin.v1.AuditRequest.since:type_name -> google.protobuf.Timestamp
-	85,  // 75: cleat.admin.v1.AuditResponse.events:type_name -> cleat.admin.v1.AuditEvent
-	111, // 76: cleat.admin.v1.AuditEvent.time:type_name -> google.protobuf.Timestamp
-	111, // 77: cleat.admin.v1.AuditEvent.not_after:type_name -> google.protobuf.Timestamp
-	101, // 78: cleat.admin.v1.IdentifyRequest.caller:type_name -> cleat.admin.v1.Incarnation
-	101, // 79: cleat.admin.v1.IdentifyRequest.called:type_name -> cleat.admin.v1.Incarnation
-	101, // 80: cleat.admin.v1.IdentifyResponse.called:type_name -> cleat.admin.v1.Incarnation
-	101, // 81: cleat.admin.v1.IdentifyResponse.caller:type_name -> cleat.admin.v1.Incarnation
-	111, // 82: cleat.admin.v1.RefusedIncarnation.time:type_name -> google.protobuf.Timestamp
-	111, // 83: cleat.admin.v1.Moment.time:type_name -> google.protobuf.Timestamp
-	108, // 84: cleat.admin.v1.ChangesResponse.changes:type_name -> cleat.admin.v1.Change
-	105, // 85: cleat.admin.v1.ChangesResponse.oldest:type_name -> cleat.admin.v1.Moment
-	105, // 86: cleat.admin.v1.ChangesResponse.newest:type_name -> cleat.admin.v1.Moment
-	105, // 87: cleat.admin.v1.Change.at:type_name -> cleat.admin.v1.Moment
-	111, // 88: cleat.admin.v1.LocateRequest.time:type_name -> google.protobuf.Timestamp
-	105, // 89: cleat.admin.v1.LocateResponse.at:type_name -> cleat.admin.v1.Moment
-	105, // 90: cleat.admin.v1.LocateResponse.oldest:type_name -> cleat.admin.v1.Moment
-	105, // 91: cleat.admin.v1.LocateResponse.newest:type_name -> cleat.admin.v1.Moment
-	105, // 92: cleat.admin.v1.LocateResponse.timed:type_name -> cleat.admin.v1.Moment
-	0,   // 93: cleat.admin.v1.Admin.IssueCertificate:input_type -> cleat.admin.v1.IssueCertificateRequest
-	47,  // 94: cleat.admin.v1.Admin.Status:input_type -> cleat.admin.v1.StatusRequest
-	2,   // 95: cleat.admin.v1.Admin.Invite:input_type -> cleat.admin.v1.InviteRequest
-	4,   // 96: cleat.admin.v1.Admin.CreateToken:input_type -> cleat.admin.v1.CreateTokenRequest
-	6,   // 97: cleat.admin.v1.Admin.CreateStepToken:input_type -> cleat.admin.v1.CreateStepTokenRequest
-	9,   // 98: cleat.admin.v1.Admin.ListTokens:input_type -> cleat.admin.v1.ListTokensRequest
-	11,  // 99: cleat.admin.v1.Admin.RevokeToken:input_type -> cleat.admin.v1.RevokeTokenRequest
-	13,  // 100: cleat.admin.v1.Admin.Init:input_type -> cleat.admin.v1.InitRequest
-	15,  // 101: cleat.admin.v1.Admin.Join:input_type -> cleat.admin.v1.JoinRequest
-	23,  // 102: cleat.admin.v1.Admin.Recover:input_type -> cleat.admin.v1.RecoverRequest
-	58,  // 103: cleat.admin.v1.Admin.DeleteKept:input_type -> cleat.admin.v1.DeleteKeptRequest
-	25,  // 104: cleat.admin.v1.Admin.Reload:input_type -> cleat.admin.v1.ReloadRequest
-	28,  // 105: cleat.admin.v1.Admin.CAStatus:input_type -> cleat.admin.v1.CAStatusRequest
-	34,  // 106: cleat.admin.v1.Admin.RotateCA:input_type -> cleat.admin.v1.RotateCARequest
-	35,  // 107: cleat.admin.v1.Admin.RequestCA:input_type -> cleat.admin.v1.RequestCARequest
-	37,  // 108: cleat.admin.v1.Admin.ImportCA:input_type -> cleat.admin.v1.ImportCARequest
-	75,  // 109: cleat.admin.v1.Admin.ListCertificates:input_type -> cleat.admin.v1.ListCertificatesRequest
-	79,  // 110: cleat.admin.v1.Admin.RevokeCertificate:input_type -> cleat.admin.v1.RevokeCertificateRequest
-	81,  // 111: cleat.admin.v1.Admin.RevocationList:input_type -> cleat.admin.v1.RevocationListRequest
-	83,  // 112: cleat.admin.v1.Admin.Audit:input_type -> cleat.admin.v1.AuditRequest
-	87,  // 113: cleat.admin.v1.Admin.LockCA:input_type -> cleat.admin.v1.LockCARequest
-	89,  // 114: cleat.admin.v1.Admin.UnlockCA:input_type -> cleat.admin.v1.UnlockCARequest
-	91,  // 115: cleat.admin.v1.Admin.RotateClusterKey:input_type -> cleat.admin.v1.RotateClusterKeyRequest
-	93,  // 116: cleat.admin.v1.Admin.ExportClusterKey:input_type -> cleat.admin.v1.ExportClusterKeyRequest
-	95,  // 117: cleat.admin.v1.Admin.ConfirmExport:input_type -> cleat.admin.v1.ConfirmExportRequest
-	97,  // 118: cleat.admin.v1.Admin.RemovePlainKey:input_type -> cleat.admin.v1.RemovePlainKeyRequest
-	17,  // 119: cleat.admin.v1.Admin.LogInAgent:input_type -> cleat.admin.v1.LogInAgentRequest
-	19,  // 120: cleat.admin.v1.Admin.RemoveAgentAccess:input_type -> cleat.admin.v1.RemoveAgentAccessRequest
-	21,  // 121: cleat.admin.v1.Admin.LogOutAgent:input_type -> cleat.admin.v1.LogOutAgentRequest
-	38,  // 122: cleat.admin.v1.Entry.Discover:input_type -> cleat.admin.v1.DiscoverRequest
-	40,  // 123: cleat.admin.v1.Entry.Admit:input_type -> cleat.admin.v1.AdmitRequest
-	42,  // 124: cleat.admin.v1.Peer.Arrive:input_type -> cleat.admin.v1.ArriveRequest
-	44,  // 125: cleat.admin.v1.Peer.Dismiss:input_type -> cleat.admin.v1.DismissRequest
-	47,  // 126: cleat.admin.v1.Peer.Status:input_type -> cleat.admin.v1.StatusRequest
-	99,  // 127: cleat.admin.v1.Peer.ClusterKey:input_type -> cleat.admin.v1.ClusterKeyRequest
-	102, // 128: cleat.admin.v1.Peer.Identify:input_type -> cleat.admin.v1.IdentifyRequest
-	106, // 129: cleat.admin.v1.History.Changes:input_type -> cleat.admin.v1.ChangesRequest
-	109, // 130: cleat.admin.v1.History.Locate:input_type -> cleat.admin.v1.LocateRequest
-	1,   // 131: cleat.admin.v1.Admin.IssueCertificate:output_type -> cleat.admin.v1.IssueCertificateResponse
-	48,  // 132: cleat.admin.v1.Admin.Status:output_type -> cleat.admin.v1.StatusResponse
-	3,   // 133: cleat.admin.v1.Admin.Invite:output_type -> cleat.admin.v1.InviteResponse
-	5,   // 134: cleat.admin.v1.Admin.CreateToken:output_type -> cleat.admin.v1.CreateTokenResponse
-	7,   // 135: cleat.admin.v1.Admin.CreateStepToken:output_type -> cleat.admin.v1.CreateStepTokenResponse
-	10,  // 136: cleat.admin.v1.Admin.ListTokens:output_type -> cleat.admin.v1.ListTokensResponse
-	12,  // 137: cleat.admin.v1.Admin.RevokeToken:output_type -> cleat.admin.v1.RevokeTokenResponse
-	14,  // 138: cleat.admin.v1.Admin.Init:output_type -> cleat.admin.v1.InitResponse
-	16,  // 139: cleat.admin.v1.Admin.Join:output_type -> cleat.admin.v1.JoinResponse
-	24,  // 140: cleat.admin.v1.Admin.Recover:output_type -> cleat.admin.v1.RecoverResponse
-	59,  // 141: cleat.admin.v1.Admin.DeleteKept:output_type -> cleat.admin.v1.DeleteKeptResponse
-	26,  // 142: cleat.admin.v1.Admin.Reload:output_type -> cleat.admin.v1.ReloadResponse
-	29,  // 143: cleat.admin.v1.Admin.CAStatus:output_type -> cleat.admin.v1.CAStatusResponse
-	29,  // 144: cleat.admin.v1.Admin.RotateCA:output_type -> cleat.admin.v1.CAStatusResponse
-	36,  // 145: cleat.admin.v1.Admin.RequestCA:output_type -> cleat.admin.v1.RequestCAResponse
-	29,  // 146: cleat.admin.v1.Admin.ImportCA:output_type -> cleat.admin.v1.CAStatusResponse
-	76,  // 147: cleat.admin.v1.Admin.ListCertificates:output_type -> cleat.admin.v1.ListCertificatesResponse
-	80,  // 148: cleat.admin.v1.Admin.RevokeCertificate:output_type -> cleat.admin.v1.RevokeCertificateResponse
-	82,  // 149: cleat.admin.v1.Admin.RevocationList:output_type -> cleat.admin.v1.RevocationListResponse
-	84,  // 150: cleat.admin.v1.Admin.Audit:output_type -> cleat.admin.v1.AuditResponse
-	88,  // 151: cleat.admin.v1.Admin.LockCA:output_type -> cleat.admin.v1.LockCAResponse
-	90,  // 152: cleat.admin.v1.Admin.UnlockCA:output_type -> cleat.admin.v1.UnlockCAResponse
-	92,  // 153: cleat.admin.v1.Admin.RotateClusterKey:output_type -> cleat.admin.v1.RotateClusterKeyResponse
-	94,  // 154: cleat.admin.v1.Admin.ExportClusterKey:output_type -> cleat.admin.v1.ExportClusterKeyResponse
-	96,  // 155: cleat.admin.v1.Admin.ConfirmExport:output_type -> cleat.admin.v1.ConfirmExportResponse
-	98,  // 156: cleat.admin.v1.Admin.RemovePlainKey:output_type -> cleat.admin.v1.RemovePlainKeyResponse
-	18,  // 157: cleat.admin.v1.Admin.LogInAgent:output_type -> cleat.admin.v1.LogInAgentResponse
-	20,  // 158: cleat.admin.v1.Admin.RemoveAgentAccess:output_type -> cleat.admin.v1.RemoveAgentAccessResponse
-	22,  // 159: cleat.admin.v1.Admin.LogOutAgent:output_type -> cleat.admin.v1.LogOutAgentResponse
-	39,  // 160: cleat.admin.v1.Entry.Discover:output_type -> cleat.admin.v1.DiscoverResponse
-	41,  // 161: cleat.admin.v1.Entry.Admit:output_type -> cleat.admin.v1.AdmitResponse
-	43,  // 162: cleat.admin.v1.Peer.Arrive:output_type -> cleat.admin.v1.ArriveResponse
-	45,  // 163: cleat.admin.v1.Peer.Dismiss:output_type -> cleat.admin.v1.DismissResponse
-	48,  // 164: cleat.admin.v1.Peer.Status:output_type -> cleat.admin.v1.StatusResponse
-	100, // 165: cleat.admin.v1.Peer.ClusterKey:output_type -> cleat.admin.v1.ClusterKeyResponse
-	103, // 166: cleat.admin.v1.Peer.Identify:output_type -> cleat.admin.v1.IdentifyResponse
-	107, // 167: cleat.admin.v1.History.Changes:output_type -> cleat.admin.v1.ChangesResponse
-	110, // 168: cleat.admin.v1.History.Locate:output_type -> cleat.admin.v1.LocateResponse
-	131, // [131:169] is the sub-list for method output_type
-	93,  // [93:131] is the sub-list for method input_type
-	93,  // [93:93] is the sub-list for extension type_name
-	93,  // [93:93] is the sub-list for extension extendee
-	0,   // [0:93] is the sub-list for field type_name
+	113, // 9: cleat.admin.v1.LogInAgentResponse.not_after:type_name -> google.protobuf.Timestamp
+	64,  // 10: cleat.admin.v1.AddAgentAccessRequest.rule:type_name -> cleat.admin.v1.AgentAccess
+	48,  // 11: cleat.admin.v1.RecoverResponse.removed:type_name -> cleat.admin.v1.Member
+	29,  // 12: cleat.admin.v1.ReloadResponse.changed:type_name -> cleat.admin.v1.Setting
+	29,  // 13: cleat.admin.v1.ReloadResponse.waiting:type_name -> cleat.admin.v1.Setting
+	32,  // 14: cleat.admin.v1.CAStatusResponse.roots:type_name -> cleat.admin.v1.CACertificate
+	32,  // 15: cleat.admin.v1.CAStatusResponse.intermediates:type_name -> cleat.admin.v1.CACertificate
+	33,  // 16: cleat.admin.v1.CAStatusResponse.rotation:type_name -> cleat.admin.v1.CARotation
+	113, // 17: cleat.admin.v1.CACertificate.not_before:type_name -> google.protobuf.Timestamp
+	113, // 18: cleat.admin.v1.CACertificate.not_after:type_name -> google.protobuf.Timestamp
+	113, // 19: cleat.admin.v1.CARotation.begun:type_name -> google.protobuf.Timestamp
+	34,  // 20: cleat.admin.v1.CARotation.members:type_name -> cleat.admin.v1.CAMember
+	35,  // 21: cleat.admin.v1.CARotation.hanging:type_name -> cleat.admin.v1.CAHanging
+	113, // 22: cleat.admin.v1.CAHanging.not_after:type_name -> google.protobuf.Timestamp
+	113, // 23: cleat.admin.v1.AdmitRequest.time:type_name -> google.protobuf.Timestamp
+	48,  // 24: cleat.admin.v1.ArriveResponse.members:type_name -> cleat.admin.v1.Member
+	70,  // 25: cleat.admin.v1.StatusResponse.doors:type_name -> cleat.admin.v1.Doors
+	71,  // 26: cleat.admin.v1.StatusResponse.certificates:type_name -> cleat.admin.v1.Certificate
+	72,  // 27: cleat.admin.v1.StatusResponse.raft:type_name -> cleat.admin.v1.Raft
+	75,  // 28: cleat.admin.v1.StatusResponse.database:type_name -> cleat.admin.v1.Database
+	76,  // 29: cleat.admin.v1.StatusResponse.space:type_name -> cleat.admin.v1.Space
+	113, // 30: cleat.admin.v1.StatusResponse.started:type_name -> google.protobuf.Timestamp
+	113, // 31: cleat.admin.v1.StatusResponse.time:type_name -> google.protobuf.Timestamp
+	69,  // 32: cleat.admin.v1.StatusResponse.alarms:type_name -> cleat.admin.v1.Alarm
+	67,  // 33: cleat.admin.v1.StatusResponse.members:type_name -> cleat.admin.v1.MemberStatus
+	66,  // 34: cleat.admin.v1.StatusResponse.process:type_name -> cleat.admin.v1.Process
+	106, // 35: cleat.admin.v1.StatusResponse.refused:type_name -> cleat.admin.v1.RefusedIncarnation
+	59,  // 36: cleat.admin.v1.StatusResponse.kept:type_name -> cleat.admin.v1.KeptData
+	62,  // 37: cleat.admin.v1.StatusResponse.other_clusters:type_name -> cleat.admin.v1.OtherCluster
+	56,  // 38: cleat.admin.v1.StatusResponse.backups:type_name -> cleat.admin.v1.BackupSchedule
+	88,  // 39: cleat.admin.v1.StatusResponse.cluster_key:type_name -> cleat.admin.v1.ClusterKey
+	55,  // 40: cleat.admin.v1.StatusResponse.notices:type_name -> cleat.admin.v1.Notice
+	53,  // 41: cleat.admin.v1.StatusResponse.client_tls:type_name -> cleat.admin.v1.ClientTLS
+	51,  // 42: cleat.admin.v1.StatusResponse.data_format:type_name -> cleat.admin.v1.DataFormat
+	63,  // 43: cleat.admin.v1.StatusResponse.agent:type_name -> cleat.admin.v1.Agent
+	114, // 44: cleat.admin.v1.StatusResponse.turn:type_name -> cleat.admin.v1.Turn
+	55,  // 45: cleat.admin.v1.StatusResponse.waiting:type_name -> cleat.admin.v1.Notice
+	115, // 46: cleat.admin.v1.StatusResponse.limits:type_name -> cleat.admin.v1.LimitUse
+	64,  // 47: cleat.admin.v1.StatusResponse.local_access:type_name -> cleat.admin.v1.AgentAccess
+	52,  // 48: cleat.admin.v1.DataFormat.older_members:type_name -> cleat.admin.v1.OlderMember
+	54,  // 49: cleat.admin.v1.ClientTLS.issuers:type_name -> cleat.admin.v1.CertificateIssuer
+	116, // 50: cleat.admin.v1.BackupSchedule.every:type_name -> google.protobuf.Duration
+	113, // 51: cleat.admin.v1.BackupSchedule.newest:type_name -> google.protobuf.Timestamp
+	58,  // 52: cleat.admin.v1.BackupSchedule.continuous:type_name -> cleat.admin.v1.ContinuousBackup
+	57,  // 53: cleat.admin.v1.BackupSchedule.foreign_writers:type_name -> cleat.admin.v1.OtherHistory
+	113, // 54: cleat.admin.v1.OtherHistory.last_time:type_name -> google.protobuf.Timestamp
+	116, // 55: cleat.admin.v1.ContinuousBackup.every:type_name -> google.protobuf.Duration
+	116, // 56: cleat.admin.v1.ContinuousBackup.exposure:type_name -> google.protobuf.Duration
+	116, // 57: cleat.admin.v1.ContinuousBackup.keep:type_name -> google.protobuf.Duration
+	64,  // 58: cleat.admin.v1.Agent.access:type_name -> cleat.admin.v1.AgentAccess
+	65,  // 59: cleat.admin.v1.Agent.users:type_name -> cleat.admin.v1.AgentUser
+	71,  // 60: cleat.admin.v1.AgentUser.certificate:type_name -> cleat.admin.v1.Certificate
+	50,  // 61: cleat.admin.v1.MemberStatus.status:type_name -> cleat.admin.v1.StatusResponse
+	116, // 62: cleat.admin.v1.MemberStatus.ahead:type_name -> google.protobuf.Duration
+	116, // 63: cleat.admin.v1.MemberStatus.round_trip:type_name -> google.protobuf.Duration
+	68,  // 64: cleat.admin.v1.MemberStatus.corrupt:type_name -> cleat.admin.v1.CorruptMember
+	113, // 65: cleat.admin.v1.Certificate.not_after:type_name -> google.protobuf.Timestamp
+	113, // 66: cleat.admin.v1.Certificate.not_before:type_name -> google.protobuf.Timestamp
+	73,  // 67: cleat.admin.v1.Raft.lag_report:type_name -> cleat.admin.v1.LagReport
+	74,  // 68: cleat.admin.v1.LagReport.members:type_name -> cleat.admin.v1.Lag
+	116, // 69: cleat.admin.v1.Database.source_lag:type_name -> google.protobuf.Duration
+	79,  // 70: cleat.admin.v1.ListCertificatesResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
+	113, // 71: cleat.admin.v1.IssuedCertificate.not_before:type_name -> google.protobuf.Timestamp
+	113, // 72: cleat.admin.v1.IssuedCertificate.not_after:type_name -> google.protobuf.Timestamp
+	80,  // 73: cleat.admin.v1.IssuedCertificate.revoked:type_name -> cleat.admin.v1.Revocation
+	113, // 74: cleat.admin.v1.Revocation.time:type_name -> google.protobuf.Timestamp
+	79,  // 75: cleat.admin.v1.RevokeCertificateResponse.certificates:type_name -> cleat.admin.v1.IssuedCertificate
+	113, // 76: cleat.admin.v1.AuditRequest.since:type_name -> google.protobuf.Timestamp
+	87,  // 77: cleat.admin.v1.AuditResponse.events:type_name -> cleat.admin.v1.AuditEvent
+	113, // 78: cleat.admin.v1.AuditEvent.time:type_name -> google.protobuf.Timestamp
+	113, // 79: cleat.admin.v1.AuditEvent.not_after:type_name -> google.protobuf.Timestamp
+	103, // 80: cleat.admin.v1.IdentifyRequest.caller:type_name -> cleat.admin.v1.Incarnation
+	103, // 81: cleat.admin.v1.IdentifyRequest.called:type_name -> cleat.admin.v1.Incarnation
+	103, // 82: cleat.admin.v1.IdentifyResponse.called:type_name -> cleat.admin.v1.Incarnation
+	103, // 83: cleat.admin.v1.IdentifyResponse.caller:type_name -> cleat.admin.v1.Incarnation
+	113, // 84: cleat.admin.v1.RefusedIncarnation.time:type_name -> google.protobuf.Timestamp
+	113, // 85: cleat.admin.v1.Moment.time:type_name -> google.protobuf.Timestamp
+	110, // 86: cleat.admin.v1.ChangesResponse.changes:type_name -> cleat.admin.v1.Change
+	107, // 87: cleat.admin.v1.ChangesResponse.oldest:type_name -> cleat.admin.v1.Moment
+	107, // 88: cleat.admin.v1.ChangesResponse.newest:type_name -> cleat.admin.v1.Moment
+	107, // 89: cleat.admin.v1.Change.at:type_name -> cleat.admin.v1.Moment
+	113, // 90: cleat.admin.v1.LocateRequest.time:type_name -> google.protobuf.Timestamp
+	107, // 91: cleat.admin.v1.LocateResponse.at:type_name -> cleat.admin.v1.Moment
+	107, // 92: cleat.admin.v1.LocateResponse.oldest:type_name -> cleat.admin.v1.Moment
+	107, // 93: cleat.admin.v1.LocateResponse.newest:type_name -> cleat.admin.v1.Moment
+	107, // 94: cleat.admin.v1.LocateResponse.timed:type_name -> cleat.admin.v1.Moment
+	0,   // 95: cleat.admin.v1.Admin.IssueCertificate:input_type -> cleat.admin.v1.IssueCertificateRequest
+	49,  // 96: cleat.admin.v1.Admin.Status:input_type -> cleat.admin.v1.StatusRequest
+	2,   // 97: cleat.admin.v1.Admin.Invite:input_type -> cleat.admin.v1.InviteRequest
+	4,   // 98: cleat.admin.v1.Admin.CreateToken:input_type -> cleat.admin.v1.CreateTokenRequest
+	6,   // 99: cleat.admin.v1.Admin.CreateStepToken:input_type -> cleat.admin.v1.CreateStepTokenRequest
+	9,   // 100: cleat.admin.v1.Admin.ListTokens:input_type -> cleat.admin.v1.ListTokensRequest
+	11,  // 101: cleat.admin.v1.Admin.RevokeToken:input_type -> cleat.admin.v1.RevokeTokenRequest
+	13,  // 102: cleat.admin.v1.Admin.Init:input_type -> cleat.admin.v1.InitRequest
+	15,  // 103: cleat.admin.v1.Admin.Join:input_type -> cleat.admin.v1.JoinRequest
+	25,  // 104: cleat.admin.v1.Admin.Recover:input_type -> cleat.admin.v1.RecoverRequest
+	60,  // 105: cleat.admin.v1.Admin.DeleteKept:input_type -> cleat.admin.v1.DeleteKeptRequest
+	27,  // 106: cleat.admin.v1.Admin.Reload:input_type -> cleat.admin.v1.ReloadRequest
+	30,  // 107: cleat.admin.v1.Admin.CAStatus:input_type -> cleat.admin.v1.CAStatusRequest
+	36,  // 108: cleat.admin.v1.Admin.RotateCA:input_type -> cleat.admin.v1.RotateCARequest
+	37,  // 109: cleat.admin.v1.Admin.RequestCA:input_type -> cleat.admin.v1.RequestCARequest
+	39,  // 110: cleat.admin.v1.Admin.ImportCA:input_type -> cleat.admin.v1.ImportCARequest
+	77,  // 111: cleat.admin.v1.Admin.ListCertificates:input_type -> cleat.admin.v1.ListCertificatesRequest
+	81,  // 112: cleat.admin.v1.Admin.RevokeCertificate:input_type -> cleat.admin.v1.RevokeCertificateRequest
+	83,  // 113: cleat.admin.v1.Admin.RevocationList:input_type -> cleat.admin.v1.RevocationListRequest
+	85,  // 114: cleat.admin.v1.Admin.Audit:input_type -> cleat.admin.v1.AuditRequest
+	89,  // 115: cleat.admin.v1.Admin.LockCA:input_type -> cleat.admin.v1.LockCARequest
+	91,  // 116: cleat.admin.v1.Admin.UnlockCA:input_type -> cleat.admin.v1.UnlockCARequest
+	93,  // 117: cleat.admin.v1.Admin.RotateClusterKey:input_type -> cleat.admin.v1.RotateClusterKeyRequest
+	95,  // 118: cleat.admin.v1.Admin.ExportClusterKey:input_type -> cleat.admin.v1.ExportClusterKeyRequest
+	97,  // 119: cleat.admin.v1.Admin.ConfirmExport:input_type -> cleat.admin.v1.ConfirmExportRequest
+	99,  // 120: cleat.admin.v1.Admin.RemovePlainKey:input_type -> cleat.admin.v1.RemovePlainKeyRequest
+	17,  // 121: cleat.admin.v1.Admin.LogInAgent:input_type -> cleat.admin.v1.LogInAgentRequest
+	19,  // 122: cleat.admin.v1.Admin.AddAgentAccess:input_type -> cleat.admin.v1.AddAgentAccessRequest
+	21,  // 123: cleat.admin.v1.Admin.RemoveAgentAccess:input_type -> cleat.admin.v1.RemoveAgentAccessRequest
+	23,  // 124: cleat.admin.v1.Admin.LogOutAgent:input_type -> cleat.admin.v1.LogOutAgentRequest
+	40,  // 125: cleat.admin.v1.Entry.Discover:input_type -> cleat.admin.v1.DiscoverRequest
+	42,  // 126: cleat.admin.v1.Entry.Admit:input_type -> cleat.admin.v1.AdmitRequest
+	44,  // 127: cleat.admin.v1.Peer.Arrive:input_type -> cleat.admin.v1.ArriveRequest
+	46,  // 128: cleat.admin.v1.Peer.Dismiss:input_type -> cleat.admin.v1.DismissRequest
+	49,  // 129: cleat.admin.v1.Peer.Status:input_type -> cleat.admin.v1.StatusRequest
+	101, // 130: cleat.admin.v1.Peer.ClusterKey:input_type -> cleat.admin.v1.ClusterKeyRequest
+	104, // 131: cleat.admin.v1.Peer.Identify:input_type -> cleat.admin.v1.IdentifyRequest
+	108, // 132: cleat.admin.v1.History.Changes:input_type -> cleat.admin.v1.ChangesRequest
+	111, // 133: cleat.admin.v1.History.Locate:input_type -> cleat.admin.v1.LocateRequest
+	1,   // 134: cleat.admin.v1.Admin.IssueCertificate:output_type -> cleat.admin.v1.IssueCertificateResponse
+	50,  // 135: cleat.admin.v1.Admin.Status:output_type -> cleat.admin.v1.StatusResponse
+	3,   // 136: cleat.admin.v1.Admin.Invite:output_type -> cleat.admin.v1.InviteResponse
+	5,   // 137: cleat.admin.v1.Admin.CreateToken:output_type -> cleat.admin.v1.CreateTokenResponse
+	7,   // 138: cleat.admin.v1.Admin.CreateStepToken:output_type -> cleat.admin.v1.CreateStepTokenResponse
+	10,  // 139: cleat.admin.v1.Admin.ListTokens:output_type -> cleat.admin.v1.ListTokensResponse
+	12,  // 140: cleat.admin.v1.Admin.RevokeToken:output_type -> cleat.admin.v1.RevokeTokenResponse
+	14,  // 141: cleat.admin.v1.Admin.Init:output_type -> cleat.admin.v1.InitResponse
+	16,  // 142: cleat.admin.v1.Admin.Join:output_type -> cleat.admin.v1.JoinResponse
+	26,  // 143: cleat.admin.v1.Admin.Recover:output_type -> cleat.admin.v1.RecoverResponse
+	61,  // 144: cleat.admin.v1.Admin.DeleteKept:output_type -> cleat.admin.v1.DeleteKeptResponse
+	28,  // 145: cleat.admin.v1.Admin.Reload:output_type -> cleat.admin.v1.ReloadResponse
+	31,  // 146: cleat.admin.v1.Admin.CAStatus:output_type -> cleat.admin.v1.CAStatusResponse
+	31,  // 147: cleat.admin.v1.Admin.RotateCA:output_type -> cleat.admin.v1.CAStatusResponse
+	38,  // 148: cleat.admin.v1.Admin.RequestCA:output_type -> cleat.admin.v1.RequestCAResponse
+	31,  // 149: cleat.admin.v1.Admin.ImportCA:output_type -> cleat.admin.v1.CAStatusResponse
+	78,  // 150: cleat.admin.v1.Admin.ListCertificates:output_type -> cleat.admin.v1.ListCertificatesResponse
+	82,  // 151: cleat.admin.v1.Admin.RevokeCertificate:output_type -> cleat.admin.v1.RevokeCertificateResponse
+	84,  // 152: cleat.admin.v1.Admin.RevocationList:output_type -> cleat.admin.v1.RevocationListResponse
+	86,  // 153: cleat.admin.v1.Admin.Audit:output_type -> cleat.admin.v1.AuditResponse
+	90,  // 154: cleat.admin.v1.Admin.LockCA:output_type -> cleat.admin.v1.LockCAResponse
+	92,  // 155: cleat.admin.v1.Admin.UnlockCA:output_type -> cleat.admin.v1.UnlockCAResponse
+	94,  // 156: cleat.admin.v1.Admin.RotateClusterKey:output_type -> cleat.admin.v1.RotateClusterKeyResponse
+	96,  // 157: cleat.admin.v1.Admin.ExportClusterKey:output_type -> cleat.admin.v1.ExportClusterKeyResponse
+	98,  // 158: cleat.admin.v1.Admin.ConfirmExport:output_type -> cleat.admin.v1.ConfirmExportResponse
+	100, // 159: cleat.admin.v1.Admin.RemovePlainKey:output_type -> cleat.admin.v1.RemovePlainKeyResponse
+	18,  // 160: cleat.admin.v1.Admin.LogInAgent:output_type -> cleat.admin.v1.LogInAgentResponse
+	20,  // 161: cleat.admin.v1.Admin.AddAgentAccess:output_type -> cleat.admin.v1.AddAgentAccessResponse
+	22,  // 162: cleat.admin.v1.Admin.RemoveAgentAccess:output_type -> cleat.admin.v1.RemoveAgentAccessResponse
+	24,  // 163: cleat.admin.v1.Admin.LogOutAgent:output_type -> cleat.admin.v1.LogOutAgentResponse
+	41,  // 164: cleat.admin.v1.Entry.Discover:output_type -> cleat.admin.v1.DiscoverResponse
+	43,  // 165: cleat.admin.v1.Entry.Admit:output_type -> cleat.admin.v1.AdmitResponse
+	45,  // 166: cleat.admin.v1.Peer.Arrive:output_type -> cleat.admin.v1.ArriveResponse
+	47,  // 167: cleat.admin.v1.Peer.Dismiss:output_type -> cleat.admin.v1.DismissResponse
+	50,  // 168: cleat.admin.v1.Peer.Status:output_type -> cleat.admin.v1.StatusResponse
+	102, // 169: cleat.admin.v1.Peer.ClusterKey:output_type -> cleat.admin.v1.ClusterKeyResponse
+	105, // 170: cleat.admin.v1.Peer.Identify:output_type -> cleat.admin.v1.IdentifyResponse
+	109, // 171: cleat.admin.v1.History.Changes:output_type -> cleat.admin.v1.ChangesResponse
+	112, // 172: cleat.admin.v1.History.Locate:output_type -> cleat.admin.v1.LocateResponse
+	134, // [134:173] is the sub-list for method output_type
+	95,  // [95:134] is the sub-list for method input_type
+	95,  // [95:95] is the sub-list for extension type_name
+	95,  // [95:95] is the sub-list for extension extendee
+	0,   // [0:95] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }
@@ -8613,7 +8726,7 @@ func file_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_admin_proto_rawDesc), len(file_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   111,
+			NumMessages:   113,
 			NumExtensions: 0,
 			NumServices:   4,
 		},

@@ -48,6 +48,7 @@ const (
 	Admin_ConfirmExport_FullMethodName     = "/cleat.admin.v1.Admin/ConfirmExport"
 	Admin_RemovePlainKey_FullMethodName    = "/cleat.admin.v1.Admin/RemovePlainKey"
 	Admin_LogInAgent_FullMethodName        = "/cleat.admin.v1.Admin/LogInAgent"
+	Admin_AddAgentAccess_FullMethodName    = "/cleat.admin.v1.Admin/AddAgentAccess"
 	Admin_RemoveAgentAccess_FullMethodName = "/cleat.admin.v1.Admin/RemoveAgentAccess"
 	Admin_LogOutAgent_FullMethodName       = "/cleat.admin.v1.Admin/LogOutAgent"
 )
@@ -137,8 +138,12 @@ type AdminClient interface {
 	// data, becomes an agent: it serves the etcd API of the token's cluster to the
 	// programs of its machine. An agent gets one more user of its cluster.
 	LogInAgent(ctx context.Context, in *LogInAgentRequest, opts ...grpc.CallOption) (*LogInAgentResponse, error)
-	// RemoveAgentAccess ends what LogInAgent has given to a user or group of the
-	// machine.
+	// AddAgentAccess lets a user or group of the machine act as a user of the
+	// cluster. An agent must have logged in as that user. On a member, the user must
+	// exist and authentication must be on.
+	AddAgentAccess(ctx context.Context, in *AddAgentAccessRequest, opts ...grpc.CallOption) (*AddAgentAccessResponse, error)
+	// RemoveAgentAccess revokes what LogInAgent or AddAgentAccess has given to a user
+	// or group of the machine.
 	RemoveAgentAccess(ctx context.Context, in *RemoveAgentAccessRequest, opts ...grpc.CallOption) (*RemoveAgentAccessResponse, error)
 	// LogOutAgent deletes an agent's certificates and keys. The machine then has
 	// no cluster.
@@ -432,6 +437,16 @@ func (c *adminClient) LogInAgent(ctx context.Context, in *LogInAgentRequest, opt
 	return out, nil
 }
 
+func (c *adminClient) AddAgentAccess(ctx context.Context, in *AddAgentAccessRequest, opts ...grpc.CallOption) (*AddAgentAccessResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AddAgentAccessResponse)
+	err := c.cc.Invoke(ctx, Admin_AddAgentAccess_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminClient) RemoveAgentAccess(ctx context.Context, in *RemoveAgentAccessRequest, opts ...grpc.CallOption) (*RemoveAgentAccessResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RemoveAgentAccessResponse)
@@ -537,8 +552,12 @@ type AdminServer interface {
 	// data, becomes an agent: it serves the etcd API of the token's cluster to the
 	// programs of its machine. An agent gets one more user of its cluster.
 	LogInAgent(context.Context, *LogInAgentRequest) (*LogInAgentResponse, error)
-	// RemoveAgentAccess ends what LogInAgent has given to a user or group of the
-	// machine.
+	// AddAgentAccess lets a user or group of the machine act as a user of the
+	// cluster. An agent must have logged in as that user. On a member, the user must
+	// exist and authentication must be on.
+	AddAgentAccess(context.Context, *AddAgentAccessRequest) (*AddAgentAccessResponse, error)
+	// RemoveAgentAccess revokes what LogInAgent or AddAgentAccess has given to a user
+	// or group of the machine.
 	RemoveAgentAccess(context.Context, *RemoveAgentAccessRequest) (*RemoveAgentAccessResponse, error)
 	// LogOutAgent deletes an agent's certificates and keys. The machine then has
 	// no cluster.
@@ -633,6 +652,9 @@ func (UnimplementedAdminServer) RemovePlainKey(context.Context, *RemovePlainKeyR
 }
 func (UnimplementedAdminServer) LogInAgent(context.Context, *LogInAgentRequest) (*LogInAgentResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method LogInAgent not implemented")
+}
+func (UnimplementedAdminServer) AddAgentAccess(context.Context, *AddAgentAccessRequest) (*AddAgentAccessResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method AddAgentAccess not implemented")
 }
 func (UnimplementedAdminServer) RemoveAgentAccess(context.Context, *RemoveAgentAccessRequest) (*RemoveAgentAccessResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RemoveAgentAccess not implemented")
@@ -1140,6 +1162,24 @@ func _Admin_LogInAgent_Handler(srv interface{}, ctx context.Context, dec func(in
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Admin_AddAgentAccess_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AddAgentAccessRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).AddAgentAccess(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_AddAgentAccess_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).AddAgentAccess(ctx, req.(*AddAgentAccessRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Admin_RemoveAgentAccess_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(RemoveAgentAccessRequest)
 	if err := dec(in); err != nil {
@@ -1286,6 +1326,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "LogInAgent",
 			Handler:    _Admin_LogInAgent_Handler,
+		},
+		{
+			MethodName: "AddAgentAccess",
+			Handler:    _Admin_AddAgentAccess_Handler,
 		},
 		{
 			MethodName: "RemoveAgentAccess",

@@ -91,6 +91,9 @@ func (a *administration) newServer() *adminserver.Server {
 		Version:        a.tasks.version,
 		DataDir:        a.tasks.Dir.Path(),
 		Logger:         a.tasks.Log,
+
+		AddAgentAccess:    a.sources.local.add,
+		RemoveAgentAccess: a.sources.local.remove,
 	})
 }
 
@@ -109,6 +112,7 @@ func (a *administration) completeStatus(s *admin.StatusResponse) {
 	if !s.Raft.CatchingUp { // an empty state has format 1
 		s.DataFormat = a.services.members.DataFormat()
 	}
+	a.sources.local.completeStatus(s)
 	a.repairs.CompleteStatus(s)
 	a.turns.CompleteStatus(s)
 	a.certificates.port.CompleteStatus(s, a.tasks.Listeners.ClientURLs(), a.certificates.hasOwnClients)

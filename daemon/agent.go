@@ -113,15 +113,10 @@ func (a *agentRole) unknownAgentUser(user string) error {
 		ErrConfig, user)
 }
 
-const (
-	agentSocketMode  fs.FileMode = 0o666
-	memberSocketMode fs.FileMode = 0o660
-)
-
 // openSocketToAll lets every user of the machine connect, because an agent serves those
-// that its rules name. A member's socket is open to its group only.
+// that its rules name.
 func (a *agentRole) openSocketToAll() {
-	if err := a.Listeners.SetSocketMode(agentSocketMode); err != nil {
+	if err := a.Listeners.OpenSocketToAll(true); err != nil {
 		a.Log.Warn("only root and the group cleat can use this agent; "+
 			"to open its socket to others, run systemctl restart cleatd.socket", "cause", err)
 	}
@@ -129,7 +124,7 @@ func (a *agentRole) openSocketToAll() {
 
 // closeSocketToOthers reverses openSocketToAll, for the role that follows.
 func (a *agentRole) closeSocketToOthers() {
-	if err := a.Listeners.SetSocketMode(memberSocketMode); err != nil {
+	if err := a.Listeners.OpenSocketToAll(false); err != nil {
 		a.Log.Warn("every user can still connect to the socket, and is refused then", "cause", err)
 	}
 }

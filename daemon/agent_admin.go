@@ -74,14 +74,7 @@ func (s *agentAdmin) Status(_ context.Context, r *admin.StatusRequest) (*admin.S
 }
 
 func describeAgent(s agent.Status) *admin.Agent {
-	described := new(admin.Agent)
-	for _, r := range s.Rules {
-		described.Access = append(described.Access, &admin.AgentAccess{
-			Who:       r.Who,
-			User:      r.User,
-			Namespace: r.Namespace,
-		})
-	}
+	described := &admin.Agent{Access: describeRules(s.Rules)}
 	for _, u := range s.Users {
 		described.Users = append(described.Users, &admin.AgentUser{
 			Name:          u.Name,
@@ -100,6 +93,13 @@ func describeAgent(s agent.Status) *admin.Agent {
 				Serial:    u.Serial,
 			},
 		})
+	}
+	return described
+}
+
+func describeRules(rules []agent.Rule) (described []*admin.AgentAccess) {
+	for _, r := range rules {
+		described = append(described, &admin.AgentAccess{Who: r.Who, User: r.User, Namespace: r.Namespace})
 	}
 	return described
 }
@@ -138,6 +138,21 @@ func (s *agentAdmin) LogInAgent(ctx context.Context, r *admin.LogInAgentRequest)
 		return nil, membership.LoginError(err)
 	}
 	return &admin.LogInAgentResponse{User: u.Name, NotAfter: timestamppb.New(u.NotAfter)}, nil
+}
+
+// AddAgentAccess adds a rule for a user as which the agent has logged in.
+func (s *agentAdmin) AddAgentAccess(
+	_ context.Context, r *admin.AddAgentAccessRequest,
+) (*admin.AddAgentAccessResponse, error) {
+	rule := agent.Rule{Who: r.Rule.GetWho(), User: r.Rule.GetUser(), Namespace: r.Rule.GetNamespace()}
+	if err := s.role.agent.Add(rule); err != nil {
+		return nil, membership.LoginError(err)
+	}
+	response := new(admin.AddAgentAccessResponse)
+	if user, address := s.role.Config().AgentAddress(); user == rule.User {
+		response.ListenAgent = address
+	}
+	return response, nil
 }
 
 // RemoveAgentAccess revokes the access of a user or group of the machine.

@@ -61,18 +61,18 @@ func socketMode(t *testing.T, o Options) fs.FileMode {
 func TestAgent_OpensItsSocketToAll(t *testing.T) {
 	one, o := startMember(t, advertisedOptions(t, "one")), advertisedOptions(t, "two")
 	two := startMember(t, o)
-	if mode := socketMode(t, o); mode != memberSocketMode {
+	if mode := socketMode(t, o); mode != 0o660 {
 		t.Errorf("mode %o of a member's socket", mode)
 	}
 	two.becomeAgent(one, "alice")
-	if mode := socketMode(t, o); mode != agentSocketMode {
+	if mode := socketMode(t, o); mode != 0o666 {
 		t.Errorf("mode %o of an agent's socket", mode)
 	}
 	if _, err := two.adminClient().LogOutAgent(testContext(t), new(admin.LogOutAgentRequest)); err != nil {
 		t.Fatal(err)
 	}
 	two.awaitWaiting("logged out")
-	if mode := socketMode(t, o); mode != memberSocketMode {
+	if mode := socketMode(t, o); mode != 0o660 {
 		t.Errorf("mode %o after the logout", mode)
 	}
 }

@@ -35,6 +35,7 @@ type member struct {
 	certificates *certificates
 	consensus    *consensus
 	services     *services
+	local        *localAccess
 	activity     *activity
 	admin        *administration
 	peerServer   *peerServer
@@ -70,6 +71,7 @@ func (m *member) start(ctx, run context.Context) error {
 		{"check the cluster ID", func() error { return m.storage.checkCluster() }},
 		{"load the certificates", m.openExistingCertificates}, // before other members connect
 		{"open the raft log", m.openRaft},
+		{"read the rules for local users", m.openLocalAccess},
 		{"connect to the other members", m.openExistingPeers}, // an election needs them
 		{"register metrics", m.registerMetrics},
 		// Before this member can lead:
@@ -147,6 +149,11 @@ func (m *member) openRaft() (err error) {
 	return m.consensus.checkSuperseded(m.facts)
 }
 
+func (m *member) openLocalAccess() (err error) {
+	m.local, err = openLocalAccess(m.tasks, m.view.get())
+	return err
+}
+
 // openExistingPeers opens the peer listener of a member that is not alone.
 func (m *member) openExistingPeers() error {
 	// The ledger has the CA, but a read of it needs the other members.
@@ -189,7 +196,7 @@ func (m *member) openPeers() {
 	})
 	m.repairs.set(repairs)
 	m.admin = newAdministration(m.tasks, m.consensus, m.certificates, s, repairs, &noticeSources{
-		process:   m.Process,
+		local:     m.local,
 		facts:     m.facts,
 		machine:   v.Machine,
 		port:      m.certificates.port,
@@ -244,6 +251,7 @@ func (m *member) openTracing(run context.Context) error {
 		certificates: m.certificates,
 		services:     m.services,
 		admin:        m.admin,
+		local:        m.local,
 		activity:     m.activity,
 		hub:          m.hub,
 		liveness:     m.liveness,

@@ -11,8 +11,6 @@ import (
 	"github.com/cleatd/cleat/daemon/credential"
 	"github.com/cleatd/cleat/daemon/disk"
 	"github.com/cleatd/cleat/daemon/lifecycle"
-	"github.com/cleatd/cleat/daemon/process"
-	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/health"
 	"github.com/cleatd/cleat/internal/state"
 	"github.com/cleatd/cleat/pki/outside"
@@ -20,7 +18,7 @@ import (
 
 // noticeSources are the parts that find problems which only this member can see.
 type noticeSources struct {
-	process   *process.Process
+	local     *localAccess
 	facts     lifecycle.Facts
 	machine   *state.Machine
 	port      *outside.Port
@@ -41,7 +39,7 @@ func (n *noticeSources) notices() []*admin.Notice {
 		n.guard.FollowNotices(),
 		n.backups.Notices(),
 		n.clients.certificateNotices(),
-		agentOnlyNotices(n.process.Config()),
+		agentTokenNotices(),
 	)
 }
 
@@ -63,14 +61,10 @@ func salvageNotices(facts lifecycle.Facts) []*admin.Notice {
 	return []*admin.Notice{health.Salvaging.Finding()}
 }
 
-// agentOnlyNotices reports what is configured for an agent, and ignored by a member. A member
-// must not serve listen-agent: that would open a port without authentication at an upgrade.
-func agentOnlyNotices(c *settings.Config) (notices []*admin.Notice) {
-	if c.ListenAgent != "" {
-		notices = append(notices, health.ListenAgentIgnored.Finding(c.ListenAgent))
+// agentTokenNotices reports the credential of an agent, which a member ignores.
+func agentTokenNotices() []*admin.Notice {
+	if path, _ := credential.Path(credential.AgentToken); path == "" { // an unreadable one has no effect either
+		return nil
 	}
-	if path, _ := credential.Path(credential.AgentToken); path != "" { // an unreadable one has no effect either
-		notices = append(notices, health.AgentTokenIgnored.Finding())
-	}
-	return notices
+	return []*admin.Notice{health.AgentTokenIgnored.Finding()}
 }

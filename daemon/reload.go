@@ -89,7 +89,8 @@ func (r *reloader) reload(next settings.Config) process.ReloadResult {
 		return process.ReloadResult{Err: err}
 	}
 	advertised := r.tasks.AdvertisedWith(&next)
-	moves, err := r.tasks.Listeners.OpenMoved(listen.MemberAddresses(&next, advertised))
+	moves, err := r.tasks.Listeners.OpenMovedAmong(listen.MemberAddresses(&next, advertised),
+		listen.Client, listen.Peer, listen.CA, listen.Metrics)
 	if err != nil {
 		return process.ReloadResult{Err: err}
 	}
@@ -172,6 +173,7 @@ func (r *reloader) applyConfig(next settings.Config, moves []listen.Move) {
 	r.certificates.port.Configure(process.OutsideConfig(&next))
 	r.frontend.ca.SetPolicy(next.ACMEPolicy())
 	r.tasks.serveMoves(moves)
+	r.frontend.local.reload() // after the client listener, whose address it may share
 	if address := r.tasks.Listeners.PeerAddress(); address != "" && r.view.Peers != nil {
 		r.view.Node.Advertise(address)
 	}

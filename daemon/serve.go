@@ -52,6 +52,7 @@ type frontendParts struct {
 	certificates *certificates
 	services     *services
 	admin        *administration
+	local        *localAccess
 	activity     *activity
 	hub          *watch.Hub
 	liveness     *liveness
@@ -94,6 +95,7 @@ func (f *frontend) serve(run context.Context) error {
 	}
 	f.replaceAccessLog(accesses)
 	f.server.RestrictAdministration(f.tasks.Config().Administrators == settings.RootAdministrator)
+	f.local.start(run, f.server)
 	for _, l := range f.tasks.Listeners.Sockets() {
 		f.tasks.Supervise(run, "listener "+listen.Socket, func(context.Context) error {
 			return f.server.ServeSocket(l.Borrow())
@@ -136,7 +138,8 @@ func (f *frontend) apiConfig(tokens *auth.JWT, gatherer prometheus.Gatherer) api
 		DiskHasSpace:        f.services.guard.HasSpace,
 		ShortMembers:        f.services.guard.Blocking,
 		Deletes:             f.services.guard.Deletes(),
-		AuthorizeSocketUser: listen.AuthorizeSocketUser(f.tasks.Listeners.SocketPath(), os.Getuid()),
+		AuthorizeSocketUser: f.local.authorize,
+		LoopbackUser:        f.local.loopbackUser,
 		Hangs:               f.liveness.hangs,
 		PartialStatus:       f.admin.server.PartialStatus,
 		RegisterAdmin:       api.LogAdministration(f.tasks.Log, f.admin.register),

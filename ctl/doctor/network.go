@@ -155,7 +155,7 @@ func (e *examination) socketFile() {
 		e.noPermission("socket", err)
 		return
 	}
-	if e.Status.GetAgent() != nil {
+	if e.Status.GetAgent() != nil || len(e.Status.GetLocalAccess()) > 0 {
 		e.agentSocket(info.Mode().Perm())
 		return
 	}
@@ -179,14 +179,13 @@ func (e *examination) socketFile() {
 	}
 }
 
-// agentSocket checks that every user can connect, because the agent decides who has
-// access.
+// agentSocket checks that every user can connect, because rules decide who has access.
 func (e *examination) agentSocket(mode fs.FileMode) {
 	if mode&0o006 != 0o006 {
 		e.add(Warning, "socket", "systemctl restart cleatd.socket", "only root and the group %s can connect to %s (mode %04o), whatever cleatctl agent list says", socketGroup, e.Socket, mode)
 		return
 	}
-	e.add(OK, "socket", "", "every user can connect to %s, and the agent decides who has access", e.Socket)
+	e.add(OK, "socket", "", "every user can connect to %s, and the rules of cleatctl agent list decide who has access", e.Socket)
 }
 
 func groupName(gid string) string {

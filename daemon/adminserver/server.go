@@ -81,6 +81,9 @@ type Config struct {
 	Recover    func(context.Context, *admin.RecoverRequest) (*admin.RecoverResponse, error)
 	Reload     func(context.Context) (*admin.ReloadResponse, error)
 	DeleteKept func(name string) error
+
+	AddAgentAccess    func(context.Context, *admin.AgentAccess) (*admin.AddAgentAccessResponse, error)
+	RemoveAgentAccess func(who string) error
 }
 
 // Server implements admin.AdminServer. It is safe for concurrent use.
@@ -169,9 +172,24 @@ func (s *Server) LogInAgent(ctx context.Context, r *admin.LogInAgentRequest) (*a
 
 const notAnAgent = "this machine has a member and is no agent; cleatctl login --agent makes it one"
 
-// RemoveAgentAccess fails, because only agents have such access.
-func (s *Server) RemoveAgentAccess(context.Context, *admin.RemoveAgentAccessRequest) (*admin.RemoveAgentAccessResponse, error) {
-	return nil, status.Error(codes.FailedPrecondition, notAnAgent)
+// AddAgentAccess adds a rule to this member.
+func (s *Server) AddAgentAccess(
+	ctx context.Context, r *admin.AddAgentAccessRequest,
+) (*admin.AddAgentAccessResponse, error) {
+	if s.config.AddAgentAccess == nil {
+		return nil, status.Error(codes.Unimplemented, "this member has no rules")
+	}
+	return s.config.AddAgentAccess(ctx, r.Rule)
+}
+
+// RemoveAgentAccess removes a rule from this member.
+func (s *Server) RemoveAgentAccess(
+	_ context.Context, r *admin.RemoveAgentAccessRequest,
+) (*admin.RemoveAgentAccessResponse, error) {
+	if s.config.RemoveAgentAccess == nil {
+		return nil, status.Error(codes.Unimplemented, "this member has no rules")
+	}
+	return new(admin.RemoveAgentAccessResponse), s.config.RemoveAgentAccess(r.Who)
 }
 
 // LogOutAgent fails, because only agents can log out.

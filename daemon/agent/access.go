@@ -5,6 +5,7 @@ package agent
 import (
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"os/user"
 	"slices"
@@ -17,8 +18,8 @@ import (
 // administrators may use the admin API, and act as the user of the first login.
 var administrators = []string{"root", "@cleat"}
 
-// ErrWho means that a name is neither a user nor a group of this machine.
-var ErrWho = errors.New("agent: no such user or group")
+// ErrWho means that a rule cannot name a user or group, or that none names it.
+var ErrWho = errors.New("agent: wrong user or group")
 
 func isAdministrator(p accept.Peer) bool {
 	return p.UID == uint32(os.Getuid()) || slices.ContainsFunc(administrators, func(who string) bool { return is(p, who) })
@@ -72,22 +73,73 @@ func lookUp(who string) (uint32, error) {
 		text = u.Uid
 	}
 	id, err := strconv.ParseUint(text, 10, 32)
-	if err != nil {
-		kind := "user"
-		if group {
-			kind = "group"
-		}
-		return 0, fmt.Errorf("%w: this machine has no %s %q", ErrWho, kind, name)
+	switch {
+	case err != nil && group:
+		return 0, fmt.Errorf("%w: /etc/group has no group %q: create it with groupadd --system, "+
+			"or name a group of a directory service by its ID", ErrWho, name)
+	case err != nil:
+		return 0, fmt.Errorf("%w: /etc/passwd has no user %q: name a user of a directory service by its ID; %s",
+			ErrWho, name, dynamicAdvice)
 	}
 	return uint32(id), nil
 }
 
+// systemd lends these IDs to units with DynamicUser=yes while they run, as user and as group.
+const firstDynamicID, lastDynamicID = 61184, 65519
+
+const dynamicAdvice = "for a unit with DynamicUser=yes, create a group, " +
+	"set SupplementaryGroups=GROUP in the unit, and use --for @GROUP"
+
+func isDynamic(id uint32) bool { return firstDynamicID <= id && id <= lastDynamicID }
+
+// checkWho returns an error unless a new rule may name a user or @GROUP.
+func checkWho(who string) error {
+	id, err := lookUp(who)
+	if _, notNumeric := strconv.Atoi(strings.TrimPrefix(who, "@")); err == nil && notNumeric == nil && isDynamic(id) {
+		return fmt.Errorf("%w: systemd gives the ID %d to one unit after another: %s", ErrWho, id, dynamicAdvice)
+	}
+	return err
+}
+
+// Who returns how a rule should name a user ID, and advice that must go with it, or "".
+func Who(uid uint32) (who, advice string) {
+	who = strconv.FormatUint(uint64(uid), 10)
+	if u, err := user.LookupId(who); err == nil {
+		return u.Username, ""
+	}
+	if isDynamic(uid) {
+		return "@GROUP", "; its unit has DynamicUser=yes, so first create a group and set SupplementaryGroups=GROUP there"
+	}
+	return who, ""
+}
+
+// PeerFor returns what the kernel would report for a new process of a user or @GROUP, as far as
+// the machine's files tell.
+func PeerFor(who string) (accept.Peer, error) {
+	id, err := lookUp(who)
+	if err != nil || isGroup(who) {
+		return accept.Peer{UID: math.MaxUint32, GIDs: []uint32{id}}, err
+	}
+	p := accept.Peer{UID: id}
+	if u, err := user.LookupId(strconv.FormatUint(uint64(id), 10)); err == nil {
+		groups, _ := u.GroupIds() // without them, it is in none
+		for _, text := range groups {
+			if gid, err := strconv.ParseUint(text, 10, 32); err == nil {
+				p.GIDs = append(p.GIDs, uint32(gid))
+			}
+		}
+	}
+	return p, nil
+}
+
 // refusal names the command that gives a process access.
 func refusal(p accept.Peer) error {
-	name := strconv.FormatUint(uint64(p.UID), 10)
-	if u, err := user.LookupId(name); err == nil {
-		name = u.Username
+	who, advice := Who(p.UID)
+	name := who
+	if isGroup(who) {
+		name = strconv.FormatUint(uint64(p.UID), 10)
 	}
-	return fmt.Errorf("cleat: user %s may not use this agent; run as root: cleatctl login --agent --for %s --token TOKEN HOST:2381 "+
-		"(cleatctl token create --client NAME, on a member, prints token and host)", name, name)
+	return fmt.Errorf("cleat: user %s may not use this agent; "+
+		"run as root: cleatctl login --agent --for %s --token TOKEN HOST:2381 "+
+		"(cleatctl token create --client NAME, on a member, prints token and host)%s", name, who, advice)
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"strings"
 	"testing"
 
 	"github.com/cleatd/cleat/internal/accept"
@@ -45,20 +46,15 @@ func TestLookUp_RefusesNamesThatTheMachineDoesNotHave(t *testing.T) {
 	}
 }
 
-func TestConnLimit_HoldsForEachUserAlone(t *testing.T) {
-	var l connLimit
-	one, two := &accept.Peer{UID: 1}, &accept.Peer{UID: 2}
-	for range maxIdleConns {
-		if !l.add(one) {
-			t.Fatal("refused below the limit")
+func TestRefusal_AdvisesAGroupForADynamicUser(t *testing.T) {
+	text := refusal(accept.Peer{UID: 61234}).Error()
+	if !strings.Contains(text, "--for @GROUP") || !strings.Contains(text, "SupplementaryGroups=") {
+		t.Errorf("the refusal is %q", text)
+	}
+	for who, allowed := range map[string]bool{"61183": true, "61184": false, "@65519": false, "65520": true} {
+		if err := checkWho(who); (err == nil) != allowed {
+			t.Errorf("a rule for %s: %v", who, err)
 		}
-	}
-	if l.add(one) || !l.add(two) || !l.add(nil) {
-		t.Error("the limit is not that of one user")
-	}
-	l.remove(one)
-	if !l.add(one) {
-		t.Error("a connection that was served still counts")
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"maps"
 	"net/http"
+	"path/filepath"
 	"slices"
 	"sync"
 	"time"
@@ -38,6 +39,7 @@ type Options struct {
 // Agent serves the programs of this machine. Its methods may be called concurrently.
 type Agent struct {
 	dir     string
+	rules   *Rules
 	log     *slog.Logger
 	metrics metrics
 	admin   *adminService
@@ -49,18 +51,16 @@ type Agent struct {
 	loopback       func() string
 	refused, plain *accept.Handoff // connections for refuser and http
 	responded      proxy.Answered  // to all programs
-	limit          connLimit
+	limit          accept.Limit
 	budget         *proxy.Budget
 
 	lifetime context.Context // canceled by Close
 	stop     context.CancelFunc
 	tasks    sync.WaitGroup
 
-	changing sync.Mutex // held by a login and a removal
-	writing  sync.Mutex // held while agent.json is replaced; taken after changing
+	changing sync.Mutex // held by a change of the rules
 
-	mu         sync.Mutex // guards the fields below
-	state      state
+	mu         sync.Mutex           // guards the fields below
 	identities map[string]*identity // by user of the cluster; nil after Close
 	conns      map[*conn]bool       // all that are open
 }
@@ -68,7 +68,7 @@ type Agent struct {
 // Open starts the agent of a directory that [Create] has made, and that is not logged out. It does not wait for a
 // member. Errors that concern the directory wrap ErrState.
 func Open(o Options) (*Agent, error) {
-	s, err := readState(o.Dir)
+	rules, err := OpenRules(filepath.Join(o.Dir, stateFile))
 	if err != nil {
 		return nil, err
 	}
@@ -77,7 +77,7 @@ func Open(o Options) (*Agent, error) {
 		return nil, err
 	}
 	a := &Agent{
-		dir: o.Dir, log: o.Logger, metrics: newMetrics(o.Registry), state: s, loopback: o.Loopback,
+		dir: o.Dir, log: o.Logger, metrics: newMetrics(o.Registry), rules: rules, loopback: o.Loopback,
 		identities: map[string]*identity{}, conns: map[*conn]bool{}, budget: proxy.NewBudget(o.Memory),
 		refused: accept.NewHandoff("refused"), plain: accept.NewHandoff("http"),
 	}
@@ -133,7 +133,7 @@ func (a *Agent) SetMemory(bytes int64) { a.budget.SetMemory(bytes) }
 // those of the administrators.
 func (a *Agent) LogIn(ctx context.Context, address, token string, r Rule) (UserStatus, error) {
 	if r.Who != "" {
-		if _, err := lookUp(r.Who); err != nil {
+		if err := checkWho(r.Who); err != nil {
 			return UserStatus{}, err
 		}
 	}
@@ -157,12 +157,15 @@ func (a *Agent) LogIn(ctx context.Context, address, token string, r Rule) (UserS
 		return UserStatus{}, err
 	}
 	a.log.Info("logged in", "user", r.User, "for", forWhom(r.Who))
-	err = a.change(func(s state) state {
+	err = a.rules.change(func(s state) state {
 		for _, who := range forWhom(r.Who) {
 			s = s.with(Rule{Who: who, User: r.User, Namespace: r.Namespace})
 		}
 		return s
 	})
+	if err == nil {
+		err = a.applyRules()
+	}
 	return i.status(), err
 }
 
@@ -204,50 +207,48 @@ func (a *Agent) checkCluster(ctx context.Context, address, token string) error {
 	return fmt.Errorf("%w: check the token and the host; to move this machine to that cluster, run cleatctl logout --agent, then log in again", ErrCluster)
 }
 
+// ErrNoLogin means that the agent has no identity of a user of the cluster.
+var ErrNoLogin = errors.New("agent: not logged in")
+
+// Add adds a rule for a user of the cluster as which the agent has logged in.
+func (a *Agent) Add(r Rule) error {
+	a.changing.Lock()
+	defer a.changing.Unlock()
+	if !a.Knows(r.User) {
+		return fmt.Errorf("%w as user %q: run cleatctl token create --client %[2]s on a member, "+
+			"and the printed command here, with --agent --for %s", ErrNoLogin, r.User, r.Who)
+	}
+	if err := a.rules.Add(r); err != nil {
+		return err
+	}
+	a.log.Info("access added", "for", r.Who, "user", r.User)
+	return a.applyRules()
+}
+
 // Remove revokes the access of a user or @GROUP. An identity that nobody may use any more
 // is deleted with its key.
 func (a *Agent) Remove(who string) error {
 	a.changing.Lock()
 	defer a.changing.Unlock()
-	if who == administrators[0] || !slices.ContainsFunc(a.current().Rules, func(r Rule) bool { return r.Who == who }) {
+	if who == administrators[0] {
 		return fmt.Errorf("%w: the agent has no rule for %q that can be removed", ErrWho, who)
 	}
+	if err := a.rules.Remove(who); err != nil {
+		return err
+	}
 	a.log.Info("access removed", "for", who)
-	return a.change(func(s state) state { return s.without(who) })
+	return a.applyRules()
 }
 
-func (a *Agent) current() state {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.state
-}
-
-// store replaces the state on disk and in memory.
-func (a *Agent) store(change func(state) state) error {
-	a.writing.Lock()
-	defer a.writing.Unlock()
-	next := change(a.current())
-	if err := next.write(a.dir); err != nil {
-		return err
-	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.state = next
-	return nil
-}
-
-// change stores new rules, and closes the identities that nobody uses any more. The caller
-// holds changing.
-func (a *Agent) change(rules func(state) state) error {
-	if err := a.store(rules); err != nil {
-		return err
-	}
+// applyRules closes the connections and the identities that a change of the rules has outdated.
+// The caller holds changing.
+func (a *Agent) applyRules() error {
 	a.Recheck()
-	now, loopback := a.current(), a.loopback()
+	loopback := a.loopback()
 	var unused []*identity
 	a.mu.Lock()
 	for user, i := range a.identities {
-		if !now.uses(user) && user != loopback {
+		if !a.rules.Uses(user) && user != loopback {
 			delete(a.identities, user)
 			unused = append(unused, i)
 		}
@@ -294,7 +295,7 @@ type UserStatus struct {
 func (a *Agent) Status() Status {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	s := Status{Cluster: a.state.Cluster, Rules: a.state.Rules}
+	s := Status{Cluster: a.rules.now.Load().Cluster, Rules: a.rules.List()}
 	for _, user := range slices.Sorted(maps.Keys(a.identities)) {
 		u := a.identities[user].status()
 		s.Users, s.Cluster = append(s.Users, u), cmp.Or(s.Cluster, u.Member.Cluster)

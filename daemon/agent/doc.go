@@ -14,5 +14,5 @@
 //
 // Neighbours: daemon/agent/proxy forwards the requests of one user of the cluster, package
 // client logs in and renews the certificates, and package daemon runs the agent in
-// place of a member.
+// place of a member. A member uses only [Rules], and serves their callers itself.
 package agent

@@ -133,10 +133,10 @@ func (i *identity) reportRenewal(b *client.Bundle, err error) {
 // noteCluster stores the cluster's ID, which a restore or a recovery changes.
 func (a *Agent) noteCluster(u *upstream) {
 	m, _ := u.current()
-	if m.Cluster == a.current().Cluster || m.Cluster == "" {
+	if m.Cluster == a.rules.now.Load().Cluster || m.Cluster == "" {
 		return
 	}
-	if err := a.store(func(s state) state { s.Cluster = m.Cluster; return s }); err != nil {
+	if err := a.rules.change(func(s state) state { s.Cluster = m.Cluster; return s }); err != nil {
 		a.log.Warn("cannot store the cluster's ID", "cause", err)
 	}
 }

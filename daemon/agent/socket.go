@@ -25,10 +25,6 @@ import (
 const (
 	// firstByteTimeout is how long a program may take to send something.
 	firstByteTimeout = 10 * time.Second
-	// maxIdleConns is how many connections a user of the machine may have that are
-	// refused or have sent nothing yet. Everybody may connect, so nobody may take all
-	// file descriptors.
-	maxIdleConns = 256
 
 	// The memory of a connection. One with HTTP/1.1 also has a request in flight, and its
 	// own gRPC connection to the proxy.
@@ -100,7 +96,7 @@ func (a *Agent) ruleFor(c *caller) (Rule, bool) {
 	if c.peer == nil {
 		return Rule{User: a.loopback()}, true
 	}
-	return a.current().ruleFor(*c.peer)
+	return a.rules.For(*c.peer)
 }
 
 // Recheck closes the connections for which another rule holds now. Their programs connect
@@ -143,12 +139,16 @@ func (a *Agent) admit(raw net.Conn, identify func(net.Conn) (*caller, error)) {
 		_ = raw.Close() // it was not served
 		return
 	}
-	if !a.limit.add(from.peer) {
+	kind := int64(accept.OverTCP)
+	if from.peer != nil {
+		kind = int64(from.peer.UID)
+	}
+	served, ok := a.limit.Add(kind)
+	if !ok {
 		a.log.Debug("connection closed: the user has too many that are idle", "caller", from.name)
 		_ = raw.Close() // likewise
 		return
 	}
-	served := sync.OnceFunc(func() { a.limit.remove(from.peer) })
 	open, end := context.WithCancel(context.Background())
 	c := &conn{Conn: raw, caller: from, open: open}
 	c.closed = func() {
@@ -248,44 +248,4 @@ func refuseRequest(_ any, s grpc.ServerStream) error {
 		}
 	}
 	return status.Error(codes.PermissionDenied, "cleat: you may not use this agent")
-}
-
-type connLimit struct {
-	mu    sync.Mutex
-	count map[int64]int // by uid; under mu
-}
-
-// overTCP stands for all callers whose user is unknown.
-const overTCP = -1
-
-func limitKey(p *accept.Peer) int64 {
-	if p == nil {
-		return overTCP
-	}
-	return int64(p.UID)
-}
-
-// add returns false if the user has too many.
-func (l *connLimit) add(p *accept.Peer) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.count == nil {
-		l.count = map[int64]int{}
-	}
-	key := limitKey(p)
-	if l.count[key] == maxIdleConns {
-		return false
-	}
-	l.count[key]++
-	return true
-}
-
-func (l *connLimit) remove(p *accept.Peer) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	key := limitKey(p)
-	l.count[key]--
-	if l.count[key] == 0 {
-		delete(l.count, key)
-	}
 }

@@ -4,7 +4,6 @@ package agent
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -29,28 +28,13 @@ import (
 // stays, so that cleatd can say why the machine has no cluster.
 
 const (
-	stateFile   = "agent.json"
-	stateFormat = 1
-	usersDir    = "users"
-	loginDir    = "login"
+	stateFile = "agent.json"
+	usersDir  = "users"
+	loginDir  = "login"
 )
 
-// ErrState means that an agent's directory is corrupt, or of a newer version.
-var ErrState = errors.New("agent: cannot use the agent's directory")
-
-// state is the content of agent.json.
-type state struct {
-	Format  int    `json:"format"`
-	Cluster string `json:"cluster_id,omitempty"` // known after the first connection
-	Rules   []Rule `json:"rules"`
-}
-
-// Rule lets a user or group of the machine act as a user of the cluster.
-type Rule struct {
-	Who       string `json:"who"` // a user, or @GROUP
-	User      string `json:"user"`
-	Namespace string `json:"namespace,omitempty"` // the prefix of all keys that it reaches
-}
+// ErrState means that an agent's directory or a file of rules is corrupt, or of a newer version.
+var ErrState = errors.New("agent: cannot use the stored rules or identities")
 
 // Create logs in with a token and makes dir, which may be logged out, the directory of a
 // new agent, whose administrators act as the user of the token. The errors are those of
@@ -178,53 +162,11 @@ func isNeeded(dir, path string) bool {
 	return err != nil || slices.ContainsFunc(s.Rules, func(r Rule) bool { return identityDir(dir, r.User) == path })
 }
 
-func readState(dir string) (s state, err error) {
-	text, err := os.ReadFile(filepath.Join(dir, stateFile))
-	if errors.Is(err, fs.ErrNotExist) {
-		return state{Format: stateFormat}, nil
-	}
-	if err == nil {
-		err = json.Unmarshal(text, &s)
-	}
-	if err != nil {
-		return s, fmt.Errorf("%w: %w", ErrState, err)
-	}
-	if s.Format != stateFormat {
-		return s, fmt.Errorf("%w: %s has format %d, this version reads %d", ErrState, dir, s.Format, stateFormat)
-	}
-	return s, nil
-}
+func readState(dir string) (state, error) { return readRules(filepath.Join(dir, stateFile)) }
 
-func (s state) write(dir string) error {
-	text, err := json.MarshalIndent(s, "", "\t")
-	if err != nil {
-		return fmt.Errorf("write as JSON: %w", err)
-	}
-	return durable.WriteFile(filepath.Join(dir, stateFile), append(text, '\n'))
-}
+func (s state) write(dir string) error { return s.writeFile(filepath.Join(dir, stateFile)) }
 
 func (s state) loggedOut() bool { return len(s.Rules) == 0 }
-
-func (s state) uses(user string) bool {
-	return slices.ContainsFunc(s.Rules, func(r Rule) bool { return r.User == user })
-}
-
-// with returns the state with a rule added, or replaced at its place.
-func (s state) with(rule Rule) state {
-	s.Rules = slices.Clone(s.Rules)
-	at := slices.IndexFunc(s.Rules, func(r Rule) bool { return r.Who == rule.Who })
-	if at < 0 {
-		s.Rules = append(s.Rules, rule)
-	} else {
-		s.Rules[at] = rule
-	}
-	return s
-}
-
-func (s state) without(who string) state {
-	s.Rules = slices.DeleteFunc(slices.Clone(s.Rules), func(r Rule) bool { return r.Who == who })
-	return s
-}
 
 // Exists reports whether dir is the directory of an agent.
 func Exists(dir string) (bool, error) {

@@ -30,7 +30,7 @@ func TestState_RulesAreReplacedAtTheirPlace(t *testing.T) {
 	if want := []Rule{{"@a", "z", "n/"}, {"@b", "y", ""}}; !reflect.DeepEqual(s.Rules, want) {
 		t.Errorf("rules %v, want %v", s.Rules, want)
 	}
-	if left := s.without("@a"); left.uses("z") || !left.uses("y") || len(s.Rules) != 2 {
+	if left := s.without("@a"); !reflect.DeepEqual(left.Rules, []Rule{{"@b", "y", ""}}) || len(s.Rules) != 2 {
 		t.Errorf("left %v of %v", left, s)
 	}
 }

@@ -231,12 +231,13 @@ var unloggedMethods = []string{
 // LogAdministration wraps a function for [Config.RegisterAdmin], so that the services
 // which it registers log their callers. Requests may have secrets and are not logged.
 func LogAdministration(log *slog.Logger, register func(grpc.ServiceRegistrar)) func(grpc.ServiceRegistrar) {
-	return func(r grpc.ServiceRegistrar) { register(loggingRegistrar{r, log}) }
+	return func(r grpc.ServiceRegistrar) { register(loggingRegistrar{r, log, new(denialLimiter)}) }
 }
 
 type loggingRegistrar struct {
-	next grpc.ServiceRegistrar
-	log  *slog.Logger
+	next    grpc.ServiceRegistrar
+	log     *slog.Logger
+	denials *denialLimiter // for callers other than root, whose calls are all refused
 }
 
 func (r loggingRegistrar) RegisterService(original *grpc.ServiceDesc, implementation any) {
@@ -261,7 +262,11 @@ func (r loggingRegistrar) RegisterService(original *grpc.ServiceDesc, implementa
 
 func (r loggingRegistrar) logCall(ctx context.Context, err error) {
 	method, _ := grpc.Method(ctx)
-	if from, refusal := admission.PeerOf(ctx); refusal == nil && !slices.Contains(unloggedMethods, method) { // the listener logs refusals
+	from, refusal := admission.PeerOf(ctx)
+	if refusal != nil || slices.Contains(unloggedMethods, method) { // the listener logs refusals
+		return
+	}
+	if from.Identity.Root || r.denials.allow(errRootOnly) {
 		logAdministration(ctx, r.log, &admission.Caller{Peer: from}, "", accesslog.Grant{}, err)
 	}
 }

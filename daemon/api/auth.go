@@ -127,6 +127,7 @@ func (s *authServer) readRules(ctx context.Context, c call) (state.Identity, *au
 
 // authStatus serves every caller, as in etcd.
 func (s *authServer) authStatus(ctx context.Context, c call, _ *pb.AuthStatusRequest) (any, error) {
+	c.nameLocalUser(ctx)
 	_, rules, err := s.readRules(ctx, c)
 	if err != nil {
 		return nil, err

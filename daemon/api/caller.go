@@ -99,6 +99,7 @@ func (c *caller) resolve(ctx context.Context) {
 	id, err := c.authorizer.tokenIdentity(token, c.rules)
 	c.err = err
 	if err == nil {
+		id.Local = c.Peer.Identity.Local
 		c.id, c.verified = id, time.Now()
 		c.SetTokenUser(id.Name)
 	}
@@ -258,12 +259,14 @@ func generatedCaller(ctx context.Context, rpc string) (*admission.Caller, error)
 		return nil, err
 	}
 	if !from.Identity.Root && !slices.Contains(publicMethods, rpc) {
-		return nil, status.Error(codes.PermissionDenied, rootOnlyText)
+		return nil, errRootOnly
 	}
 	return &admission.Caller{Peer: from}, nil
 }
 
 const rootOnlyText = "cleat: only the administrator may do this: use the Unix socket as root"
+
+var errRootOnly = status.Error(codes.PermissionDenied, rootOnlyText)
 
 var publicMethods = []string{
 	healthpb.Health_Check_FullMethodName, healthpb.Health_Watch_FullMethodName, healthpb.Health_List_FullMethodName,

@@ -114,6 +114,7 @@ func requests() map[string]proto.Message {
 		local + "ExportClusterKey":                                       &admin.ExportClusterKeyRequest{},
 		local + "ConfirmExport":                                          &admin.ConfirmExportRequest{Id: "x"},
 		local + "LogInAgent":                                             &admin.LogInAgentRequest{Token: "cleat1.A.B", Address: "127.0.0.1:2381", Who: "@web", Namespace: "a/"},
+		local + "AddAgentAccess":                                         &admin.AddAgentAccessRequest{Rule: &admin.AgentAccess{Who: "web", User: "app"}},
 		local + "RemoveAgentAccess":                                      &admin.RemoveAgentAccessRequest{Who: "web"},
 		local + "LogOutAgent":                                            &admin.LogOutAgentRequest{},
 		local + "RemovePlainKey":                                         &admin.RemovePlainKeyRequest{},

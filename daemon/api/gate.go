@@ -81,6 +81,9 @@ func (r *replica) withheld(localAdmin bool) error {
 
 // checkWithheld returns why the data is withheld, unless the method is exposed to the caller.
 func (c *caller) checkWithheld(e exposure) error {
+	if err := c.authorizer.checkLocal(c.Peer); err != nil {
+		return err
+	}
 	localAdmin := c.Peer.Identity.Root
 	if e == toEverybody || e == toLocalAdmin && localAdmin {
 		return nil

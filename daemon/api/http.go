@@ -33,7 +33,7 @@ func (s *Server) newHandler() http.Handler {
 	}
 	s.probes.addProbes(mux)
 	addDebug(mux)
-	return mux
+	return s.replica.confineLocal(mux)
 }
 
 // maxScrapes limits the concurrent requests for /metrics at the metrics listener.

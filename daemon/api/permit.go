@@ -44,7 +44,7 @@ func (p *permit) identity(rules *auth.Rules) state.Identity {
 	if p.id.Root {
 		return p.id
 	}
-	return state.Identity{Name: p.id.Name, Revision: rules.Revision, Wildcard: p.id.Wildcard}
+	return state.Identity{Name: p.id.Name, Revision: rules.Revision, Wildcard: p.id.Wildcard, Local: p.id.Local}
 }
 
 func (p *permit) allowedBy(rules *auth.Rules) bool {
@@ -119,6 +119,10 @@ func (t *permits) enforce(next *auth.Rules) {
 	before := t.rules
 	t.rules = next
 	switch loss := next.Loss; {
+	case before != nil && before.Enabled && !next.Enabled: // local callers lose everything
+		for user := range t.byUser {
+			t.revokeLocked(user)
+		}
 	case loss.None:
 	case loss.User != "":
 		t.revokeLocked(loss.User)

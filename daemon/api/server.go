@@ -106,6 +106,9 @@ type Config struct {
 	// AuthorizeSocketUser decides who may use the Unix socket. Its error is
 	// returned to the refused caller.
 	AuthorizeSocketUser func(uid uint32, gids []uint32) (state.Identity, error)
+	// LoopbackUser returns the user as which callers without TLS act at a local TCP address,
+	// or "" if they are not served there. It may be nil. See RecheckLocal.
+	LoopbackUser func(local net.Addr) string
 	// CertificateRevoked reports whether a client certificate was revoked after
 	// its handshake. If nil, none ever is. See CloseRevoked.
 	CertificateRevoked func(*x509.Certificate) bool
@@ -241,7 +244,7 @@ func New(c Config) (*Server, error) {
 	s.listeners = listener.NewGroup(s.lifetime, listener.Config{
 		NetworkGRPC: s.networkGRPC, SocketGRPC: s.socketGRPC, HTTP: s.http, Metrics: s.metricsHTTP, Admission: s.admission,
 		AuthorizeSocketUser: c.AuthorizeSocketUser, CertificateRevoked: c.CertificateRevoked, AdmitOutside: c.AdmitOutside,
-		Refusal: s.replica.standing.refusal, AwaitRefusal: s.replica.standing.awaitRefusal,
+		Refusal: s.replica.standing.refusal, AwaitRefusal: s.replica.standing.awaitRefusal, LoopbackUser: c.LoopbackUser,
 		OnRefusedConnection: c.OnRefusedConnection, Logger: c.Logger, Registerer: c.Registerer,
 	})
 	return s, nil

@@ -12,6 +12,7 @@
 //	kept/        the directories of former members, see keptDir
 //	removed, ... facts about the member, see notes
 //	agent/       an agent's certificates; there is no member then, see package agent
+//	rules.json   who of this machine acts as which user at a member, see RulesPath
 //	restoring/   the new member while cleatd restore runs, see restoringDir
 //	replay.tmp/  the store in which it replays a chain, see ScratchPath
 //
@@ -167,7 +168,7 @@ func (d *Dir) Reopen(raftLog string) error {
 		return dataDirError(err)
 	}
 	if d.isAgent {
-		return errors.Join(d.moveAside(), os.RemoveAll(d.joinPath("")))
+		return errors.Join(d.moveAside(), os.RemoveAll(d.joinPath("")), d.removeRules())
 	}
 	return d.load(raftLog)
 }

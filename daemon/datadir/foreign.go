@@ -47,6 +47,7 @@ func isForeign(c *settings.Config, e fs.DirEntry) bool {
 	name := e.Name()
 	own := []string{
 		"LOCK", "state", "raft", "pki", joiningDir, restoringDir, restoredDir, agentDir, keptDir, "lost+found",
+		rulesFile,
 	}
 	if slices.Contains(slices.Concat(own, notes), name) ||
 		slices.Contains([]string{".tmp", ".new", ".toml"}, filepath.Ext(name)) ||

@@ -61,6 +61,9 @@ func (d *Dir) finishJoin() error {
 	if !d.JoinPending() {
 		return d.removeJoinLeftovers()
 	}
+	if err := d.removeForeignRules(); err != nil {
+		return err
+	}
 	if err := d.moveAside(); err != nil {
 		return err
 	}

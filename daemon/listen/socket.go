@@ -70,12 +70,20 @@ func shareWithGroup(path string) error {
 	return os.Chmod(path, 0o660)
 }
 
-// SetSocketMode sets the permissions of the Unix socket.
-func (ls *Set) SetSocketMode(mode fs.FileMode) error {
+// OpenSocketToAll lets every user of the machine connect to the Unix socket, or with false
+// reverses that. It leaves a socket alone that others cannot use anyway: an administrator may
+// have closed it to the group too.
+func (ls *Set) OpenSocketToAll(open bool) error {
+	mode := fs.FileMode(0o660)
+	if open {
+		mode = 0o666
+	}
 	var errs []error
 	for _, l := range ls.socket {
 		path := l.Addr().String()
-		if info, err := os.Stat(path); err != nil || info.Mode().Perm() != mode {
+		info, err := os.Stat(path)
+		othersConnect := err == nil && info.Mode()&0o002 != 0
+		if othersConnect != open {
 			errs = append(errs, os.Chmod(path, mode))
 		}
 	}

@@ -22,6 +22,8 @@ func LoginError(err error) error {
 	switch {
 	case errors.Is(err, client.ErrToken), errors.Is(err, agent.ErrWho):
 		return reason.Status(codes.InvalidArgument, err)
+	case errors.Is(err, agent.ErrNoLogin):
+		return reason.Status(codes.FailedPrecondition, err)
 	case errors.Is(err, client.ErrCluster), errors.Is(err, agent.ErrCluster):
 		return outsiderError{err}
 	case errors.As(err, &refused) && refused.Code < 500 && refused.Code != http.StatusTooManyRequests:

@@ -35,6 +35,10 @@ func (m Leaver) Join(ctx context.Context, r *admin.JoinRequest) (*admin.JoinResp
 
 // BecomeAgent replaces this member by an agent; see [BecomeAgent].
 func (m Leaver) BecomeAgent(ctx context.Context, r *admin.LogInAgentRequest) (*admin.LogInAgentResponse, error) {
+	if r.Who != "" {
+		return nil, status.Errorf(codes.FailedPrecondition, "this machine has a member, which needs no login: "+
+			"run cleatctl agent add --for %s USER, with the name of the cluster's user", r.Who)
+	}
 	return BecomeAgent(ctx, m.Process, r, func() error { return m.leave(ctx, r) })
 }
 

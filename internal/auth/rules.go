@@ -39,7 +39,8 @@ type Permission struct {
 // Name was authenticated; it is zero if the caller is not authenticated. Issuer and Revocations
 // belong to the caller's certificate, and have no effect on permissions. Wildcard means that an
 // outside CA was allowed to assert Name only by a wildcard; such a caller has the user's roles
-// except root.
+// except root. Local means that a member's rule has admitted the caller without a certificate; it may
+// do nothing while authentication is off.
 type Caller struct {
 	Root        bool
 	Name        string
@@ -47,6 +48,7 @@ type Caller struct {
 	Issuer      string
 	Revocations uint64
 	Wildcard    bool
+	Local       bool
 }
 
 // Rules contain all users, roles and limits at one auth revision. They are immutable
@@ -104,12 +106,21 @@ func (r *Rules) HasRootRole(c Caller) bool { return !c.Wildcard && r.HasRole(c.N
 // WithholdsRootRole reports whether the caller's user has the role root, and the caller does not.
 func (r *Rules) WithholdsRootRole(c Caller) bool { return c.Wildcard && r.HasRole(c.Name, rootName) }
 
+// CheckLocal returns ErrDenied for a local caller while authentication is off. The checks of
+// permissions include it.
+func (r *Rules) CheckLocal(c Caller) error {
+	if c.Local && !r.Enabled {
+		return ErrDenied
+	}
+	return nil
+}
+
 // CheckAuthenticated returns ErrUserEmpty if the caller is not authenticated.
 func (r *Rules) CheckAuthenticated(c Caller) error {
 	if r.Enabled && !c.Root && c.Revision == 0 {
 		return ErrUserEmpty
 	}
-	return nil
+	return r.CheckLocal(c)
 }
 
 // CheckAdmin returns an error unless the caller has the role root:
@@ -117,7 +128,7 @@ func (r *Rules) CheckAuthenticated(c Caller) error {
 // revision.
 func (r *Rules) CheckAdmin(c Caller) error {
 	if !r.Enabled || c.Root {
-		return nil
+		return r.CheckLocal(c)
 	}
 	if c.Name == "" {
 		return ErrUserEmpty
@@ -180,7 +191,7 @@ func (r *Rules) checkAll(c Caller, first FirstKey, allowed keyrange.Set, check f
 
 func (r *Rules) check(c Caller, key, end []byte, may func(*userRights, []byte, []byte) bool) error {
 	if !r.Enabled || c.Root {
-		return nil
+		return r.CheckLocal(c)
 	}
 	switch {
 	case c.Revision == 0:

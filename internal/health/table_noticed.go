@@ -91,8 +91,14 @@ var (
 		"this machine does not have the address {address} (setting advertise), so nothing may listen there",
 		"correct advertise, or if NAT forwards that address, confirm it by setting advertise-client too")
 	ListenAgentIgnored = warning("listen-agent-ignored", "listen-agent",
-		`listen-agent = "{address}" is ignored, because this is a member, and only an agent listens there`,
-		"remove the setting and use the Unix socket, or make this machine an agent with cleatctl login --agent")
+		`listen-agent = "{address}" is ignored, because no rule of this member names the user {user}`,
+		"remove the setting, or add such a rule with cleatctl agent add")
+	ListenAgentFailed = warning("listen-agent-failed", "listen-agent",
+		"the member does not listen at listen-agent: {cause}",
+		"correct the setting or stop the program that has the port, and run systemctl reload cleatd")
+	RulesSuspended = warning("rules-suspended", "authentication",
+		"the rules of this member give no access, because authentication is off",
+		"run cleatctl auth enable, or remove the rules that cleatctl agent list shows")
 	AgentTokenIgnored = warning("agent-token-ignored", "agent-token",
 		"the credential agent-token is ignored, because this is a member",
 		"remove /etc/credstore/cleatd.agent-token and restart cleatd, "+

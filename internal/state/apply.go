@@ -174,6 +174,9 @@ func (a *applier) apply(command []byte) (result []byte, err error) {
 	var reply Reply
 	err = a.checkRevocations(id)
 	if err == nil {
+		err = a.rules.CheckLocal(a.caller)
+	}
+	if err == nil {
 		err = a.alarms.forbids(k, body)
 	}
 	if err == nil {

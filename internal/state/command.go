@@ -25,7 +25,8 @@ import (
 // Revocations is the version of the [Revocations] that the caller's certificate was
 // verified against; it is zero if there is no certificate, and before revocationFormat.
 // Wildcard is set if a wildcard has let the outside CA give the name, which withholds the
-// role root.
+// role root. Local is set if a member's rule has admitted the caller; its command requires
+// [AccessFormat], and is refused if authentication is off when it is applied.
 type Identity struct {
 	Root        bool
 	Name        string
@@ -33,6 +34,7 @@ type Identity struct {
 	Issuer      string
 	Revocations uint64
 	Wildcard    bool
+	Local       bool
 }
 
 // commandVersion is the first byte of every command: the format that it
@@ -122,6 +124,7 @@ const (
 	flagIssuer      = 8  // the issuer follows the auth revision
 	flagRevocations = 16 // the version of the revocations precedes the body
 	flagWildcard    = 32
+	flagLocal       = 64
 )
 
 // ErrCommand: the bytes are not a command of this format.
@@ -146,6 +149,9 @@ func appendPrefix(b []byte, k kind, id Identity) []byte {
 	if id.Wildcard {
 		version, flags = WildcardFormat, flags|flagWildcard
 	}
+	if id.Local {
+		version, flags = AccessFormat, flags|flagLocal
+	}
 	b = append(b, version, byte(k), flags)
 	b = binary.AppendUvarint(b, uint64(len(id.Name)))
 	b = append(b, id.Name...)
@@ -168,6 +174,7 @@ func splitCommand(c []byte) (k kind, id Identity, body []byte, err error) {
 	}
 	f := fieldReader{rest: c[3:]}
 	id = Identity{Root: c[2]&flagRoot != 0, Name: string(f.bytes()), Wildcard: c[2]&flagWildcard != 0}
+	id.Local = c[2]&flagLocal != 0
 	if c[2]&flagRevision != 0 {
 		id.Revision = f.uvarint()
 	}

@@ -142,7 +142,7 @@ func (a authorizer) deleteRange(r *pb.DeleteRangeRequest) error {
 // compares.
 func (a authorizer) txn(r *pb.TxnRequest) error {
 	if !a.rules.Enabled {
-		return nil
+		return a.rules.CheckLocal(a.caller)
 	}
 	if a.writableLeases == nil {
 		a.writableLeases = make(map[int64]bool) // shared with nested transactions

@@ -54,7 +54,7 @@ func TestAgent_SaysWhatItIs(t *testing.T) {
 	for line, want := range map[string][]string{
 		"status":      {"agent         agent, of cluster ", "alice, connected to one (" + m.client + ")", "used by       root, @cleat", "No problems found."},
 		"doctor":      {"ok ", "1 user connected to the cluster", " 0 faults"},
-		"agent list":  {"root, alice, all keys\n@cleat, alice, all keys\n"},
+		"agent list":  {"root, alice, as its roles permit\n@cleat, alice, as its roles permit\n"},
 		"member list": {m.client},
 	} {
 		out := agent.must(t, line)
@@ -133,11 +133,11 @@ func TestAgent_ChoosesTheUserByPeerCredentials(t *testing.T) {
 	if err := os.Chmod(filepath.Dir(agent.Socket()), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	const uid, other = 61234, 61235
+	const uid, other = 60234, 60235
 	get := func(as uint32) (string, error) {
 		return asUser(t, as, etcdctl, "--endpoints=unix://"+agent.Socket(), "get", "app/k", "--print-value-only")
 	}
-	if out, err := get(uid); err == nil || !strings.Contains(out, "run as root: cleatctl login --agent --for 61234 --token TOKEN HOST:2381") {
+	if out, err := get(uid); err == nil || !strings.Contains(out, "run as root: cleatctl login --agent --for 60234 --token TOKEN HOST:2381") {
 		t.Errorf("without a rule: %v, %s", err, out)
 	}
 	for _, line := range []string{
@@ -145,7 +145,7 @@ func TestAgent_ChoosesTheUserByPeerCredentials(t *testing.T) {
 	} {
 		m.must(t, line)
 	}
-	agent.must(t, m.createToken(t, "--client web --role app")+" --agent --for 61234")
+	agent.must(t, m.createToken(t, "--client web --role app")+" --agent --for 60234")
 	if out, err := get(uid); err != nil || out != "v\n" {
 		t.Errorf("with a rule: %v, %s", err, out)
 	}
@@ -171,7 +171,7 @@ func TestAgent_ChoosesTheUserByPeerCredentials(t *testing.T) {
 		}
 		return nil
 	})
-	agent.must(t, "agent remove 61234")
+	agent.must(t, "agent remove 60234")
 	m.must(t, "put app/k secret")
 	if out, err := get(uid); err == nil || !strings.Contains(out, "PermissionDenied") {
 		t.Errorf("after the removal: %v, %s", err, out)
@@ -267,8 +267,8 @@ func TestAgent_ServesRenderAndRegisterOverRestarts(t *testing.T) {
 	agentFlags := []string{"--data-dir=" + dir + "/agent", "--socket=" + dir + "/s"}
 	m, agent := startWithCA(t, "--data-dir="+dir+"/member", address), startWaiting(t, agentFlags...)
 	agent.must(t, m.createToken(t, "--client alice")+" --agent")
-	const uid = 61234
-	agent.must(t, m.createToken(t, "--client web")+" --agent --for 61234 --namespace /app")
+	const uid = 60234
+	agent.must(t, m.createToken(t, "--client web")+" --agent --for 60234 --namespace /app")
 	m.must(t, "put /app/port 80")
 	save(t, dir, "t", `{{getv "/port"}}`)
 	if err := errors.Join(os.Chmod(dir, 0o755), os.Chmod(dir+"/t", 0o644), os.Mkdir(dir+"/out", 0o755), os.Chown(dir+"/out", uid, uid)); err != nil {

@@ -92,7 +92,7 @@ func TestFollow_ReportsPlaintextAndTheShortestTTLBeforeTheFence(t *testing.T) {
 func TestStatus_ReportsThatAMemberIgnoresListenAgent(t *testing.T) {
 	t.Parallel()
 	m := startCleatd(t, "--listen-agent=web@"+testprocess.ClosedAddress(t)) // the member would fail to listen there
-	if out := m.must(t, "status"); !strings.Contains(out, "is ignored, because this is a member") {
+	if out := m.must(t, "status"); !strings.Contains(out, "is ignored, because no rule of this member names the user web") {
 		t.Errorf("the status is\n%s", out)
 	}
 }

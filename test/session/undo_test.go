@@ -200,12 +200,12 @@ func TestUndoFrom_RefusesAnAgentsNamespace(t *testing.T) {
 	dir := testprocess.TempDir(t)
 	m, agent := startWithCA(t), startWaiting(t, "--data-dir="+dir+"/agent", "--socket="+dir+"/s")
 	agent.must(t, m.createToken(t, "--client alice")+" --agent")
-	agent.must(t, m.createToken(t, "--client web")+" --agent --for 61234 --namespace web")
+	agent.must(t, m.createToken(t, "--client web")+" --agent --for 60234 --namespace web")
 	if err := os.Chmod(dir, 0o755); err != nil {
 		t.Fatal(err)
 	}
 	command := exec.Command(program(t, cleatctl), "--socket="+dir+"/s", "undo", "/config", "--from", "backup.db")
-	command.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 61234, Gid: 61234}}
+	command.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 60234, Gid: 60234}}
 	if out, err := command.CombinedOutput(); err == nil || !strings.Contains(string(out), "limits you to a namespace") {
 		t.Errorf("%v: %s", err, out)
 	}

@@ -5,7 +5,6 @@ package login
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"strings"
 
@@ -85,14 +84,62 @@ func logOutAgent(c *cli.Context) error {
 func agentCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "agent",
-		Usage: "Manage who may use this machine's agent",
-		Description: `"cleatctl login --agent" makes a machine an agent and gives access, "cleatctl logout
---agent" ends it, and "cleatctl status" shows its connections.
+		Usage: "Manage who may use this machine's agent or member",
+		Description: `A rule lets a user or group of this machine act as a user of the cluster at the Unix
+socket, without a certificate or a password. Each agent and each member has its own rules.
+"cleatctl login --agent" makes a machine an agent, and "cleatctl logout --agent" reverses it.
 
 Example:
   cleatctl agent list`,
-		Subcommands: []*cli.Command{agentListCommand(), agentRemoveCommand()},
+		Subcommands: []*cli.Command{agentAddCommand(), agentListCommand(), agentRemoveCommand()},
 	}
+}
+
+func agentAddCommand() *cli.Command {
+	return &cli.Command{
+		Name: "add", Usage: "Let a user or group of this machine act as a user of the cluster", ArgsUsage: "NAME",
+		Description: `NAME is the user of the cluster. On a member it must exist, and authentication must be
+on. An agent must have logged in as NAME. The rule replaces an earlier one for the same user
+or group, and "cleatctl agent list" shows it.
+
+For a unit with DynamicUser=yes, set SupplementaryGroups=GROUP there, and use --for @GROUP.
+
+Examples:
+  cleatctl agent add --for www-data app
+  cleatctl agent add --for @shop shop`,
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "for", Usage: "Let this `USER` or @GROUP of the machine act as NAME"},
+			&cli.StringFlag{
+				Name:  "namespace",
+				Usage: "On an agent: show only the keys that begin with `PREFIX`, without the prefix",
+			},
+		},
+		Action: connect.ActionWith(output.AdminFormats, connect.ChooseSocket, parseRule, agentAdd),
+	}
+}
+
+func parseRule(c *cli.Context) (*admin.AgentAccess, error) {
+	user, err := cmdline.NameArgument(c)
+	if err != nil {
+		return nil, err
+	}
+	if strings.TrimPrefix(c.String("for"), "@") == "" {
+		return nil, cmdline.Errorf("%s needs --for with a USER or @GROUP of this machine", cmdline.CommandPath(c))
+	}
+	return &admin.AgentAccess{Who: c.String("for"), User: user, Namespace: c.String("namespace")}, nil
+}
+
+func agentAdd(ctx context.Context, s *connect.Session, rule *admin.AgentAccess) error {
+	response, err := s.Admin().AddAgentAccess(ctx, &admin.AddAgentAccessRequest{Rule: rule})
+	if err != nil {
+		return fmt.Errorf("add a rule for %s: %w", rule.Who, err)
+	}
+	others := ""
+	if address := response.GetListenAgent(); address != "" {
+		others = fmt.Sprintf(", and so does everybody on this machine at %s (setting listen-agent)", address)
+	}
+	return s.Out.PrintOutcome(output.ProtoJSON(response),
+		"%s acts as user %s of the cluster%s", rule.Who, rule.User, others)
 }
 
 func agentListCommand() *cli.Command {
@@ -100,7 +147,9 @@ func agentListCommand() *cli.Command {
 		Name:  "list",
 		Usage: "List who of this machine acts as which user of the cluster",
 		Description: `The simple format lists the user or @GROUP of this machine, the user of the cluster and
-the prefix of the keys that it reaches. An application's user counts first, then its groups in the order of the list.
+the keys that it reaches: those that its roles permit, within its namespace if it has one. An
+application's user counts first, then its groups in the order of the list. On a member, root
+and the group cleat have all rights without a rule.
 
 Example:
   cleatctl agent list`,
@@ -116,21 +165,23 @@ func agentList(ctx context.Context, s *connect.Session) error {
 	if w := now.GetWaiting(); w != nil {
 		return fmt.Errorf("%s: %s", w.GetWhat(), w.GetAdvice())
 	}
-	if now.GetAgent() == nil {
-		return errors.New("this machine has a member and is no agent: cleatctl login --agent makes it one")
+	listed := cmp.Or(now.GetAgent(), &admin.Agent{Access: now.GetLocalAccess()})
+	if len(listed.GetAccess()) == 0 {
+		terminal.Note(s.CLI, "this member has no rules, so only root and the group cleat use its socket; "+
+			"cleatctl agent add makes one")
 	}
 	rows := output.Table{{"who", "user", "keys"}}
-	for _, a := range now.GetAgent().GetAccess() {
-		rows = append(rows, []string{a.GetWho(), a.GetUser(), cmp.Or(a.GetNamespace(), "all keys")})
+	for _, a := range listed.GetAccess() {
+		rows = append(rows, []string{a.GetWho(), a.GetUser(), cmp.Or(a.GetNamespace(), "as its roles permit")})
 	}
-	return s.Out.PrintList(output.Result{JSON: output.ProtoJSON(now.GetAgent()), Table: rows})
+	return s.Out.PrintList(output.Result{JSON: output.ProtoJSON(listed), Table: rows})
 }
 
 func agentRemoveCommand() *cli.Command {
 	return &cli.Command{
 		Name: "remove", Usage: "Revoke the access of a user or group of this machine", ArgsUsage: "USER|@GROUP",
-		Description: `Deletes the certificate and key too, if nobody else of this machine uses them. The
-access of root ends with "cleatctl logout --agent".
+		Description: `Closes its connections. An agent deletes the certificate and key too, if nobody else of
+this machine uses them. The access of root at an agent ends with "cleatctl logout --agent".
 
 Example:
   cleatctl agent remove www-data`,

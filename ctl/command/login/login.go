@@ -55,7 +55,7 @@ current context, which other commands then use by default. NAME is --context, or
 With --agent, the whole machine logs in instead of you: its member, which must have no
 data, becomes an agent. Applications then reach the cluster through the Unix socket without a
 certificate. Run it as root, and again with --for to give other users of the machine
-access.
+access. A machine that stays a member needs no login: see "cleatctl agent add".
 
 To renew the certificate automatically, enable the timer with
 "systemctl --user enable --now cleatctl-renew.timer", or run "cleatctl renew --daemon".

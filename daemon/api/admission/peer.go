@@ -27,7 +27,7 @@ type Peer struct {
 	UID      int64  // the user ID of the process at the Unix socket; otherwise -1
 	Host     string // an IP address, or "uid N"; empty for a peer in this process
 
-	// Socket is the address of the Unix socket, for a peer that has connected there.
+	// Socket is the address of the Unix socket or of listen-agent, for a peer that has connected there.
 	Socket net.Addr
 
 	// Trial is set at a trial's plaintext listeners.

@@ -15,7 +15,8 @@
 //
 // The invariant: a [Group] identifies the peer before a server reads a request. The
 // exception is [Metrics], which serves only health and metrics, without authentication.
-// A trial's client port is plaintext like the socket, and its peers have no name.
+// A trial's client port is plaintext like the socket, and its peers have no name. The
+// address of listen-agent is plaintext too, and may be one of the client port's.
 //
 // Neighbours: api provides the services and handlers, and stops the parts in order;
 // admission counts the connections.

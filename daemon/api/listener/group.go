@@ -8,10 +8,12 @@ import (
 	"log/slog"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
+	"golang.org/x/time/rate"
 
 	"github.com/cleatd/cleat/daemon/api/admission"
 	"github.com/cleatd/cleat/internal/accept"
@@ -32,11 +34,12 @@ type Config struct {
 	Refusal      func() error
 	AwaitRefusal func(context.Context) error
 
-	// These four are as in api.Config. All but the first may be nil.
+	// These five are as in api.Config. All but the first may be nil.
 	AuthorizeSocketUser func(uid uint32, gids []uint32) (state.Identity, error)
 	CertificateRevoked  func(*x509.Certificate) bool
 	AdmitOutside        func(presented []*x509.Certificate, refused error) (*certificate.Client, error)
 	OnRefusedConnection func(reason, remote string, err error)
+	LoopbackUser        func(local net.Addr) string
 
 	Logger     *slog.Logger
 	Registerer prometheus.Registerer // nil: metrics are not registered
@@ -50,6 +53,10 @@ type Group struct {
 	tlsConns      sync.Map // *admission.Conn to tlsConn
 	tlsRefused    *prometheus.CounterVec
 	socketRefused prometheus.Counter
+	localConns    sync.Map      // *localConn to nil
+	localChanges  atomic.Uint64 // the calls of RecheckLocal
+	idle          accept.Limit
+	warnings      rate.Sometimes // of callers that the socket refuses
 
 	acceptLoops sync.WaitGroup // added to under mu, until closed
 	handshakes  sync.WaitGroup // added to by an accept loop
@@ -68,7 +75,7 @@ type Group struct {
 // the latest.
 func NewGroup(lifetime context.Context, c Config) *Group {
 	g := &Group{
-		config: c, lifetime: lifetime,
+		config: c, lifetime: lifetime, warnings: rate.Sometimes{Interval: refusalLogInterval},
 		tlsRefused: promauto.With(c.Registerer).NewCounterVec(prometheus.CounterOpts{
 			Name: "cleat_tls_refused_total", Help: "Connections refused by the TLS listeners, by reason.",
 		}, []string{"reason"}),

@@ -31,7 +31,7 @@ func (g *Group) ServePlaintext(l net.Listener) error {
 // and so is a health check without a host, which no browser sends.
 func refuseRebinding(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if from, err := admission.HTTPPeerOf(r.Context()); err == nil && from.Trial && from.Remote != "" {
+		if from, err := admission.HTTPPeerOf(r.Context()); err == nil && isPlaintextTCP(from) {
 			if ip := accept.HostIP(r.Host); r.Host != "" && !ip.IsLoopback() && !ip.IsUnspecified() {
 				http.Error(w, "cleat: use 127.0.0.1 or localhost as the host", http.StatusForbidden)
 				return
@@ -39,4 +39,8 @@ func refuseRebinding(next http.Handler) http.Handler {
 		}
 		next.ServeHTTP(w, r)
 	})
+}
+
+func isPlaintextTCP(from *admission.Peer) bool {
+	return (from.Trial || from.Identity.Local) && from.Remote != ""
 }

@@ -28,8 +28,7 @@ func (g *Group) ServeTrusted(l net.Listener, identity state.Identity) error {
 	})
 }
 
-// acceptSocket asks the kernel who is calling. A refused caller is accepted too,
-// so that the refusal arrives in the protocol that it speaks.
+// acceptSocket asks the kernel who is calling.
 func (g *Group) acceptSocket(c net.Conn) {
 	p, err := accept.PeerOf(c)
 	if err != nil {
@@ -37,17 +36,23 @@ func (g *Group) acceptSocket(c net.Conn) {
 		_ = c.Close()
 		return
 	}
-	identity, err := g.config.AuthorizeSocketUser(p.UID, p.GIDs)
+	identify := func() (state.Identity, error) { return g.config.AuthorizeSocketUser(p.UID, p.GIDs) }
+	changes := g.localChanges.Load()
+	identity, err := identify()
 	if err != nil {
 		refusal := status.Errorf(codes.PermissionDenied, "cleat: uid %d may not use this socket: %v", p.UID, err)
 		g.socketRefused.Inc()
-		g.config.Logger.Warn("socket: caller refused", "err", refusal)
-		g.acceptPlaintext(c, g.config.Admission.RefusedPeer(refusal))
+		g.warnings.Do(func() { g.config.Logger.Warn("socket: caller refused", "err", refusal) })
+		g.refuseLocal(c, refusal)
 		return
 	}
 	from := g.config.Admission.SocketPeer(identity, int64(p.UID))
 	from.Socket = c.LocalAddr()
-	g.acceptPlaintext(c, from)
+	if !identity.Local {
+		g.acceptPlaintext(c, from)
+		return
+	}
+	g.acceptLocal(&localConn{Conn: c, from: from, identify: identify}, changes)
 }
 
 func (g *Group) acceptPlaintext(c net.Conn, from *admission.Peer) {

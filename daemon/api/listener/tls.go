@@ -29,6 +29,9 @@ import (
 // requests on by their content type (see dispatchGRPC).
 var alpnProtocols = []string{"h2", "http/1.1", certificate.MemberProtocol}
 
+// handshakeRecord is the first byte of a TLS connection, and of no HTTP request.
+const handshakeRecord = 22
+
 // helloConn is the connection under a TLS handshake. It notes what the client
 // offers, because the TLS connection knows only what was negotiated.
 type helloConn struct {
@@ -78,6 +81,9 @@ func (g *Group) acceptTLS(raw net.Conn, config *tls.Config) {
 	ctx, cancel := context.WithTimeout(g.all, handshakeTimeout)
 	defer cancel()
 	under, err := g.awaitFirstBytes(raw)
+	if len(under.Head) > 0 && under.Head[0] != handshakeRecord && g.acceptLoopback(&under.ReplayConn) {
+		return // listen-agent shares this port
+	}
 	c := tlsconn.Server(under, config)
 	if err == nil {
 		err = c.HandshakeContext(ctx)
