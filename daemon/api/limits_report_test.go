@@ -41,7 +41,8 @@ func TestLimitMetrics_NameAUserOnlyNearItsShareOfLeases(t *testing.T) {
 
 	s.enableAuth(t)
 	for user, want := range map[string]int{"noisy\xff": 1, "quiet": 0} {
-		if got := visibleLimits(s.config.Machine.Rules(), auth.Caller{Name: user}, s.ReportedLimits()); len(got) != want {
+		got := visibleLimits(s.config.Machine.Rules(), auth.Caller{Name: user}, s.ReportedLimits())
+		if len(got) != want {
 			t.Errorf("%q sees %v", user, got)
 		}
 	}

@@ -25,7 +25,10 @@ func TestJudge_ReportsEachLimitOnce(t *testing.T) {
 			use(writes, "batch", 90, false), use(bytes, "batch", 79, false), use(leases, "leak", 85, false),
 		},
 		{use(quota, "/full/", 101, true), use(writes, "batch", 20, true), use(bytes, "batch", 80, false)},
-		{use(quota, "/freed/", 79, false), use(writes, "batch", 99, true), use(leases, "lost", 7, true), use(9, "new", 1, true)},
+		{
+			use(quota, "/freed/", 79, false), use(writes, "batch", 99, true), use(leases, "lost", 7, true),
+			use(9, "of a later version", 1, true),
+		},
 	} {
 		id := uint64(i + 1)
 		own := &admin.StatusResponse{MemberId: id, Raft: &admin.Raft{Applied: id}, Limits: uses}
@@ -62,7 +65,8 @@ func FuzzLimit_NamesAreValidAndDistinct(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, a, b string) {
 		name := func(subject string) string { return Limit{LimitUse: &admin.LimitUse{Subject: []byte(subject)}}.Name() }
-		if got := name(a); got == "" || !utf8.ValidString(got) || len(got) > 5*maxSubjectBytes || a != b && got == name(b) {
+		got := name(a)
+		if got == "" || !utf8.ValidString(got) || len(got) > 5*maxSubjectBytes || a != b && got == name(b) {
 			t.Errorf("%q and %q have the names %q and %q", a, b, got, name(b))
 		}
 	})

@@ -41,7 +41,8 @@ func (m member) applyLimits(t *testing.T, access string) {
 func (m member) as(t *testing.T, user string) func(line string) string {
 	flags := append(m.IssueCertificate(t, user).Flags(), "--endpoints=https://"+m.Address(t, "client"))
 	return func(line string) string {
-		out, _ := clientCommand(t.Context(), program(t, cleatctl), append(strings.Fields(line), flags...)...).CombinedOutput()
+		args := append(strings.Fields(line), flags...)
+		out, _ := clientCommand(t.Context(), program(t, cleatctl), args...).CombinedOutput() // it may be meant to fail
 		return string(out)
 	}
 }
