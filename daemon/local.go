@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
+	"maps"
 	"net"
 	"net/netip"
 	"os"
@@ -27,6 +29,7 @@ import (
 	"github.com/cleatd/cleat/daemon/settings"
 	"github.com/cleatd/cleat/internal/accept"
 	"github.com/cleatd/cleat/internal/health"
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/internal/state"
 )
 
@@ -63,11 +66,35 @@ func openLocalAccess(t *tasks, v cluster.View) (*localAccess, error) {
 	case err != nil:
 		return nil, settings.Refusef("%v; delete %s, start cleatd and repeat cleatctl agent add", err, t.Dir.RulesPath())
 	}
+	if err := bindRules(rules, v, t.Log); err != nil {
+		return nil, datadir.SettingError("data-dir", err)
+	}
 	a := &localAccess{
 		tasks: t, view: v, rules: rules, isAdmin: listen.AuthorizeSocketUser(t.Listeners.SocketPath(), os.Getuid()),
 	}
 	a.loopback.Store(new(loopback))
 	return a, nil
+}
+
+// bindRules keeps the rules only if the member continues the data of the cluster for which they
+// were made, as after a repair, a recovery or a restore of its own backup. In another cluster, the
+// same names may belong to other users.
+func bindRules(rules *agent.Rules, v cluster.View, log *slog.Logger) error {
+	view, err := v.Machine.View()
+	if err != nil {
+		return err
+	}
+	lineage, err := view.Lineage()
+	if err := errors.Join(err, view.Close()); err != nil {
+		return err
+	}
+	dropped, err := rules.Bind(hexid.Short(v.ClusterID), func(former string) bool {
+		return slices.ContainsFunc(slices.Collect(maps.Keys(lineage)), func(id uint64) bool { return hexid.Short(id) == former })
+	})
+	if dropped > 0 {
+		log.Warn("rules for local users were deleted: they were made for another cluster", "rules", dropped)
+	}
+	return err
 }
 
 // start opens what the rules allow. It precedes add, remove and reload.
@@ -148,6 +175,9 @@ func (a *localAccess) check(ctx context.Context, r *admin.AgentAccess) error {
 	if _, exists := rules.User(r.User); !exists {
 		return refuse("the cluster has no user %q: create it with cleatctl user add --no-password, and grant it a role",
 			r.User)
+	}
+	if rules.HasRole(r.User, "root") {
+		return refuse("user %q has the role root, which no rule gives: use a user with a role for the application's keys", r.User)
 	}
 	return nil
 }

@@ -42,6 +42,22 @@ func OpenRules(path string) (*Rules, error) {
 	return r, nil
 }
 
+// Bind makes the rules those of a cluster. It deletes them if they were made for another one, unless
+// this one continues that, and says how many. It precedes all other calls.
+func (r *Rules) Bind(cluster string, continues func(former string) bool) (dropped int, _ error) {
+	old := *r.now.Load()
+	next := old
+	next.Cluster = cluster
+	if old.Cluster != cluster && !continues(old.Cluster) {
+		next.Rules = nil
+	}
+	r.now.Store(&next)
+	if old.Cluster == cluster || len(old.Rules) == 0 { // so that a start needs no disk space
+		return 0, nil
+	}
+	return len(old.Rules) - len(next.Rules), next.writeFile(r.path)
+}
+
 // List returns the rules in the order in which they were made. The caller must not change them.
 func (r *Rules) List() []Rule { return r.now.Load().Rules }
 
@@ -87,7 +103,7 @@ const stateFormat = 1
 // state is the content of a file of rules.
 type state struct {
 	Format  int    `json:"format"`
-	Cluster string `json:"cluster_id,omitempty"` // an agent knows it after its first connection
+	Cluster string `json:"cluster_id,omitempty"` // an agent knows it after its first connection, a member from Bind
 	Rules   []Rule `json:"rules"`
 }
 

@@ -231,13 +231,12 @@ var unloggedMethods = []string{
 // LogAdministration wraps a function for [Config.RegisterAdmin], so that the services
 // which it registers log their callers. Requests may have secrets and are not logged.
 func LogAdministration(log *slog.Logger, register func(grpc.ServiceRegistrar)) func(grpc.ServiceRegistrar) {
-	return func(r grpc.ServiceRegistrar) { register(loggingRegistrar{r, log, new(denialLimiter)}) }
+	return func(r grpc.ServiceRegistrar) { register(loggingRegistrar{r, log}) }
 }
 
 type loggingRegistrar struct {
-	next    grpc.ServiceRegistrar
-	log     *slog.Logger
-	denials *denialLimiter // for callers other than root, whose calls are all refused
+	next grpc.ServiceRegistrar
+	log  *slog.Logger
 }
 
 func (r loggingRegistrar) RegisterService(original *grpc.ServiceDesc, implementation any) {
@@ -262,11 +261,7 @@ func (r loggingRegistrar) RegisterService(original *grpc.ServiceDesc, implementa
 
 func (r loggingRegistrar) logCall(ctx context.Context, err error) {
 	method, _ := grpc.Method(ctx)
-	from, refusal := admission.PeerOf(ctx)
-	if refusal != nil || slices.Contains(unloggedMethods, method) { // the listener logs refusals
-		return
-	}
-	if from.Identity.Root || r.denials.allow(errRootOnly) {
+	if from, refusal := admission.PeerOf(ctx); refusal == nil && !slices.Contains(unloggedMethods, method) {
 		logAdministration(ctx, r.log, &admission.Caller{Peer: from}, "", accesslog.Grant{}, err)
 	}
 }

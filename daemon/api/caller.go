@@ -13,11 +13,9 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc/codes"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	reflectionpb "google.golang.org/grpc/reflection/grpc_reflection_v1"
 	reflectionalpha "google.golang.org/grpc/reflection/grpc_reflection_v1alpha"
-	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/daemon/api/activity"
 	"github.com/cleatd/cleat/daemon/api/admission"
@@ -259,14 +257,10 @@ func generatedCaller(ctx context.Context, rpc string) (*admission.Caller, error)
 		return nil, err
 	}
 	if !from.Identity.Root && !slices.Contains(publicMethods, rpc) {
-		return nil, errRootOnly
+		return nil, admission.ErrRootOnly
 	}
 	return &admission.Caller{Peer: from}, nil
 }
-
-const rootOnlyText = "cleat: only the administrator may do this: use the Unix socket as root"
-
-var errRootOnly = status.Error(codes.PermissionDenied, rootOnlyText)
 
 var publicMethods = []string{
 	healthpb.Health_Check_FullMethodName, healthpb.Health_Watch_FullMethodName, healthpb.Health_List_FullMethodName,

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
+	"github.com/cleatd/cleat/daemon/api/admission"
 	"github.com/cleatd/cleat/daemon/api/budget"
 	"github.com/cleatd/cleat/daemon/api/listener"
 	"github.com/cleatd/cleat/daemon/api/wire"
@@ -32,10 +33,12 @@ const defaultStreamWorkers = 256
 const socketStreamWorkers = 128
 
 // newGRPC returns a gRPC server with etcd's services and the history, which
-// accepts messages up to maxMessageBytes.
-func (s *Server) newGRPC(maxMessageBytes int, options ...grpc.ServerOption) *grpc.Server {
-	urgent := map[string]bool{healthpb.Health_Check_FullMethodName: true, healthpb.Health_Watch_FullMethodName: true}
-	options = slices.Concat(listener.ServerOptions(), options, s.admission.ServerOptions(urgent))
+// accepts messages up to maxMessageBytes. registerAdmin may be nil.
+func (s *Server) newGRPC(maxMessageBytes int, registerAdmin func(grpc.ServiceRegistrar), options ...grpc.ServerOption) *grpc.Server {
+	methods := map[string]admission.Method{
+		healthpb.Health_Check_FullMethodName: {Urgent: true}, healthpb.Health_Watch_FullMethodName: {Urgent: true},
+	}
+	options = slices.Concat(listener.ServerOptions(), options, s.admission.ServerOptions(methods))
 	g := grpc.NewServer(append(options,
 		grpc.ForceServerCodecV2(wire.Codec{Sent: s.dispatcher.metrics.sentBytes, Received: s.dispatcher.metrics.receivedBytes}),
 		grpc.MaxRecvMsgSize(maxMessageBytes),
@@ -43,10 +46,18 @@ func (s *Server) newGRPC(maxMessageBytes int, options ...grpc.ServerOption) *grp
 		grpc.UnaryInterceptor(s.dispatcher.interceptUnary),
 		grpc.StreamInterceptor(s.dispatcher.interceptStream),
 	)...)
+	if registerAdmin != nil {
+		registerAdmin(g)
+	}
+	for name, service := range g.GetServiceInfo() {
+		for _, m := range service.Methods {
+			methods["/"+name+"/"+m.Name] = admission.Method{RootOnly: true}
+		}
+	}
 	for _, service := range s.services.describe(s.dispatcher) {
 		g.RegisterService(service, nil)
 		for _, m := range service.Streams { // a stream moves to the pool of sessions at once
-			urgent["/"+service.ServiceName+"/"+m.StreamName] = m.ServerStreams
+			methods["/"+service.ServiceName+"/"+m.StreamName] = admission.Method{Urgent: m.ServerStreams}
 		}
 	}
 	healthpb.RegisterHealthServer(g, s.health)
@@ -109,16 +120,14 @@ func (w streamWithContext) Context() context.Context { return w.ctx }
 func (s *Server) newNetworkServer(maxMessageBytes int) *grpc.Server {
 	workers := cmp.Or(s.config.StreamWorkers, defaultStreamWorkers)
 	options := []grpc.ServerOption{grpc.NumStreamWorkers(workers)}
-	g := s.newGRPC(maxMessageBytes, append(options, s.config.NetworkOptions...)...)
+	g := s.newGRPC(maxMessageBytes, nil, append(options, s.config.NetworkOptions...)...)
 	registerPartialStatus(g, s.dispatcher, s.config.PartialStatus)
 	return g
 }
 
 func (s *Server) newSocketServer(maxMessageBytes int) *grpc.Server {
-	g := s.newGRPC(maxMessageBytes, grpc.NumStreamWorkers(cmp.Or(s.config.StreamWorkers, socketStreamWorkers)))
-	if s.config.RegisterAdmin != nil {
-		s.config.RegisterAdmin(g)
-	}
+	workers := grpc.NumStreamWorkers(cmp.Or(s.config.StreamWorkers, socketStreamWorkers))
+	g := s.newGRPC(maxMessageBytes, s.config.RegisterAdmin, workers)
 	registerReflection(g)
 	return g
 }

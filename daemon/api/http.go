@@ -101,7 +101,7 @@ func serveVars(w http.ResponseWriter, r *http.Request) {
 func requireRoot(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if from, err := admission.HTTPPeerOf(r.Context()); err != nil || !from.Identity.Root {
-			http.Error(w, rootOnlyText, http.StatusForbidden)
+			http.Error(w, admission.RootOnlyText, http.StatusForbidden)
 			return
 		}
 		next.ServeHTTP(w, r)

@@ -56,7 +56,7 @@ func (r *replica) confineLocal(next http.Handler) http.Handler {
 		if err != nil || !from.Identity.Local || strings.HasPrefix(path, "/v3") {
 			next.ServeHTTP(w, request)
 		} else if strings.HasPrefix(path, "/debug/") {
-			http.Error(w, rootOnlyText, http.StatusForbidden)
+			http.Error(w, admission.RootOnlyText, http.StatusForbidden)
 		} else if err := r.checkLocal(from); err != nil {
 			http.Error(w, status.Convert(err).Message(), http.StatusServiceUnavailable)
 		} else {

@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/cleatd/cleat/daemon/api/admission"
 	"github.com/cleatd/cleat/internal/accept"
 	"github.com/cleatd/cleat/internal/auth"
 	"github.com/cleatd/cleat/internal/state"
@@ -125,18 +126,17 @@ func TestLocal_WaitsForTheReplayOfItsPermissions(t *testing.T) {
 	wantStatus(t, "a read", err, errReplaying)
 }
 
-func TestLocal_UserRootDoesNotAdministerTheSocket(t *testing.T) {
+func TestLocal_UserRootDoesNotAdminister(t *testing.T) {
 	s := startLocalServer(t, "root")
 	conn := s.dial(t)
-	wantStatus(t, "any key", putKey(t.Context(), conn, "z"), nil)
-	const calls = 200
-	for range calls {
-		err := conn.Invoke(t.Context(), "/test.Admin/Do", new(pb.PutRequest), new(pb.PutResponse))
-		wantStatus(t, "the admin API", err, errRootOnly)
+	wantStatus(t, "any key", putKey(t.Context(), conn, "z"), rpctypes.ErrGRPCPermissionDenied)
+	_, err := pb.NewAuthClient(conn).AuthDisable(t.Context(), new(pb.AuthDisableRequest))
+	wantStatus(t, "disabling authentication", err, rpctypes.ErrGRPCPermissionDenied)
+	stream, err := conn.NewStream(t.Context(), &grpc.StreamDesc{ClientStreams: true}, "/test.Admin/Do")
+	if err == nil {
+		err = stream.RecvMsg(new(pb.PutResponse))
 	}
-	if n := s.logged("call=Do"); n == 0 || n == calls {
-		t.Errorf("%d of %d refusals are in the log", n, calls)
-	}
+	wantStatus(t, "the admin API, before its request is sent", err, admission.ErrRootOnly)
 	for _, path := range []string{"/debug/vars", "/debug/pprof/", "/debug/pprof/cmdline"} {
 		if code, body := s.get(t, path); code != http.StatusForbidden {
 			t.Errorf("%s: %d %s", path, code, body)

@@ -239,7 +239,7 @@ func New(c Config) (*Server, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create the JSON gateway: %w", err)
 	}
-	s.http = listener.NewHTTP(s.newGRPC(s.maxMessageBytes), s.newHandler(), c.Logger)
+	s.http = listener.NewHTTP(s.newGRPC(s.maxMessageBytes, nil), s.newHandler(), c.Logger)
 	s.metricsHTTP = s.newMetricsServer()
 	s.listeners = listener.NewGroup(s.lifetime, listener.Config{
 		NetworkGRPC: s.networkGRPC, SocketGRPC: s.socketGRPC, HTTP: s.http, Metrics: s.metricsHTTP, Admission: s.admission,
@@ -378,7 +378,7 @@ func (s *Server) SetLimits(l Limits) {
 		s.start()
 		s.networkGRPC.Replace(s.newNetworkServer(n))
 		s.socketGRPC.Replace(s.newSocketServer(n))
-		s.http.ReplaceGRPC(s.newGRPC(n))
+		s.http.ReplaceGRPC(s.newGRPC(n, nil))
 	}
 }
 

@@ -25,7 +25,7 @@ func (d *Dir) Found(f Founding) error {
 	if err := d.moveAside(); err != nil {
 		return err
 	}
-	if err := removeAll(d.path, agentDir, joiningDir, rulesFile); err != nil {
+	if err := removeAll(d.path, agentDir, joiningDir); err != nil {
 		return err
 	}
 	d.isAgent = false

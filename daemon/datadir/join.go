@@ -61,9 +61,6 @@ func (d *Dir) finishJoin() error {
 	if !d.JoinPending() {
 		return d.removeJoinLeftovers()
 	}
-	if err := d.removeForeignRules(); err != nil {
-		return err
-	}
 	if err := d.moveAside(); err != nil {
 		return err
 	}

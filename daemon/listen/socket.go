@@ -71,20 +71,22 @@ func shareWithGroup(path string) error {
 }
 
 // OpenSocketToAll lets every user of the machine connect to the Unix socket, or with false
-// reverses that. It leaves a socket alone that others cannot use anyway: an administrator may
-// have closed it to the group too.
+// reverses that. It leaves the group's permissions alone: an administrator may have closed the
+// socket to it.
 func (ls *Set) OpenSocketToAll(open bool) error {
-	mode := fs.FileMode(0o660)
+	var others fs.FileMode
 	if open {
-		mode = 0o666
+		others = 0o006
 	}
 	var errs []error
 	for _, l := range ls.socket {
 		path := l.Addr().String()
 		info, err := os.Stat(path)
-		othersConnect := err == nil && info.Mode()&0o002 != 0
-		if othersConnect != open {
-			errs = append(errs, os.Chmod(path, mode))
+		if err == nil && (info.Mode()&0o002 != 0) != open {
+			err = os.Chmod(path, info.Mode().Perm()&^0o007|others)
+		}
+		if open || !errors.Is(err, fs.ErrNotExist) {
+			errs = append(errs, err)
 		}
 	}
 	return errors.Join(errs...)

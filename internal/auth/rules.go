@@ -39,8 +39,8 @@ type Permission struct {
 // Name was authenticated; it is zero if the caller is not authenticated. Issuer and Revocations
 // belong to the caller's certificate, and have no effect on permissions. Wildcard means that an
 // outside CA was allowed to assert Name only by a wildcard; such a caller has the user's roles
-// except root. Local means that a member's rule has admitted the caller without a certificate; it may
-// do nothing while authentication is off.
+// except root. Local means that a member's rule has admitted the caller without a certificate; it
+// lacks the role root too, and may do nothing while authentication is off.
 type Caller struct {
 	Root        bool
 	Name        string
@@ -101,7 +101,9 @@ func (r *Rules) HasRole(user, role string) bool {
 
 // HasRootRole reports whether the caller has the rights of the role root, also while
 // authentication is disabled.
-func (r *Rules) HasRootRole(c Caller) bool { return !c.Wildcard && r.HasRole(c.Name, rootName) }
+func (r *Rules) HasRootRole(c Caller) bool {
+	return !c.Wildcard && !c.Local && r.HasRole(c.Name, rootName)
+}
 
 // WithholdsRootRole reports whether the caller's user has the role root, and the caller does not.
 func (r *Rules) WithholdsRootRole(c Caller) bool { return c.Wildcard && r.HasRole(c.Name, rootName) }

@@ -27,13 +27,25 @@ const (
 	RequestWindow = 2 << 20
 )
 
+// ErrRootOnly refuses a call of the admin API.
+var ErrRootOnly = status.Error(codes.PermissionDenied, RootOnlyText)
+
+// RootOnlyText is the message of ErrRootOnly.
+const RootOnlyText = "cleat: only the administrator may do this: use the Unix socket as root"
+
+// Method says how the calls of a method are admitted.
+type Method struct {
+	Urgent   bool // they get the last of the memory
+	RootOnly bool // those of others are refused before their request is read, whose decoding nothing limits
+}
+
 // ServerOptions returns the options without which the accounting of a gRPC server's
-// calls would be wrong. The server accepts only a [Conn]. The urgent methods, by full
-// name, get the last of the memory; the caller fills the map before it serves.
-func (a *Controller) ServerOptions(urgent map[string]bool) []grpc.ServerOption {
+// calls would be wrong. The server accepts only a [Conn]. The caller fills the map of
+// methods, by full name, before it serves.
+func (a *Controller) ServerOptions(methods map[string]Method) []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.InTapHandle(func(ctx context.Context, info *tap.Info) (context.Context, error) {
-			return a.beginCall(ctx, info, urgent[info.FullMethodName])
+			return a.beginCall(ctx, info, methods[info.FullMethodName])
 		}),
 		grpc.ReadBufferSize(0), // every connection has one already
 		grpc.WriteBufferSize(writeBufferBytes),
@@ -43,13 +55,19 @@ func (a *Controller) ServerOptions(urgent map[string]bool) []grpc.ServerOption {
 }
 
 // beginCall runs in the connection's reader, before the call has a goroutine.
-func (a *Controller) beginCall(ctx context.Context, info *tap.Info, urgent bool) (context.Context, error) {
+func (a *Controller) beginCall(ctx context.Context, info *tap.Info, method Method) (context.Context, error) {
 	if BodyOf(ctx) != nil { // it came through net/http, so its body is metered and Admit counts the call
 		return ctx, nil
 	}
-	from, _ := connPeer(ctx) // the handler reports a refusal
+	from, refusal := connPeer(ctx)
+	if refusal != nil { // everybody on the machine may be able to connect, so such a call gets no memory
+		return ctx, refusal
+	}
+	if method.RootOnly && !from.Identity.Root {
+		return ctx, ErrRootOnly
+	}
 	rank := budget.Small
-	if urgent {
+	if method.Urgent {
 		rank = budget.Urgent
 	}
 	call := budget.BeginCall(ctx, from.usage.memory, rank, callBytes+budget.MetadataBytes(info.Header))
