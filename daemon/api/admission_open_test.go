@@ -75,8 +75,9 @@ func TestOpenCalls_StreamsContendersAndBodiesBeyondTheQuotaAreRefused(t *testing
 	if code != http.StatusTooManyRequests || !strings.Contains(text, "memory-bytes") {
 		t.Errorf("a large body: %d %.200s", code, text)
 	}
+	s.resize(budget.Requests, 4<<20) // it takes the renewals that the sessions have no room for
 	err = nil
-	for i := 0; err == nil && i < 100; i++ {
+	for i := 0; err == nil && i < 200; i++ {
 		var renewals pb.Lease_LeaseKeepAliveClient
 		renewals, err = pb.NewLeaseClient(conn).LeaseKeepAlive(ctx)
 		if err == nil {

@@ -155,7 +155,8 @@ func TestRevokeLeases_Refusals(t *testing.T) {
 	}
 	wantStatus(t, "a user", revoke(s.asAlice(t), "alice"), rpctypes.ErrGRPCPermissionDenied)
 	wantStatus(t, "no owner", revoke(t.Context(), ""), errNoOwner)
-	wantStatus(t, "full disks", revoke(t.Context(), "alice"), rpctypes.ErrGRPCNoSpace)
+	wantStatus(t, "full disks", revoke(t.Context(), "alice"),
+		status.Error(codes.ResourceExhausted, "cleat: lease 0000000000000001: "+rpctypes.ErrNoSpace.Error()))
 	if n := s.config.Machine.Leases().Len(); n != 1 {
 		t.Errorf("%d leases are left", n)
 	}
