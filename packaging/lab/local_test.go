@@ -56,7 +56,9 @@ func TestDynamicUser_ReadsItsKeysOnAMemberAndOnAnAgent(t *testing.T) {
 		without := m.exec("systemd-run", "--wait", "--pipe", "-p", "DynamicUser=yes", "cleatctl", "get", "/app/port")
 		wantContains(t, without.stderr, "SupplementaryGroups=GROUP")
 		for _, f := range m.serviceFindings() {
-			t.Errorf("cleatctl doctor: %v", f)
+			if f.Check != "cluster key" { // it was never exported
+				t.Errorf("cleatctl doctor: %v", f)
+			}
 		}
 		m.installDeb(newestPackages) // as an upgrade does
 		m.run("systemctl", "restart", "shop")

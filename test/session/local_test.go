@@ -35,9 +35,7 @@ func TestMember_ChoosesTheUserByPeerCredentials(t *testing.T) {
 		m.must(t, line)
 	}
 	want(app, "get app/k", false, "cleatctl agent add")
-	if out, stderr, ok := m.ctl(t, "agent list"); !ok || out != "" || !strings.Contains(stderr, "has no rules") {
-		t.Errorf("the empty list: %q, %q", out, stderr)
-	}
+	want(0, "agent list", true, "has no rules")
 	if out := m.must(t, "agent add --for 60234 app"); out != "60234 acts as user app of the cluster\n" {
 		t.Errorf("agent add printed %q", out)
 	}
@@ -56,8 +54,9 @@ func TestMember_ChoosesTheUserByPeerCredentials(t *testing.T) {
 	} {
 		want(ops, line, false, "only the administrator")
 	}
-	if out := m.must(t, "clients"); !strings.Contains(out, "app") || !strings.Contains(out, "uid 60234") {
-		t.Errorf("the clients are\n%s", out)
+	clients := m.must(t, "top clients --once --interval 100ms")
+	if !strings.Contains(clients, "app") || !strings.Contains(clients, "uid 60234") {
+		t.Errorf("the clients are\n%s", clients)
 	}
 
 	m.must(t, "auth disable")
