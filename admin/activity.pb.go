@@ -1026,8 +1026,8 @@ type LeaseDetail struct {
 	Id        int64                  `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	Ttl       int64                  `protobuf:"varint,2,opt,name=ttl,proto3" json:"ttl,omitempty"`            // as granted, in seconds
 	Remaining *durationpb.Duration   `protobuf:"bytes,3,opt,name=remaining,proto3" json:"remaining,omitempty"` // absent if the leader is missing
-	// Who has last granted or renewed it. If no member remembers that, it has only the user
-	// who was granted the lease, or is absent if that is not stored.
+	// The user who was granted it, with the address of its last grant or renewal if a member
+	// remembers that. For a lease without a stored owner, whoever has last granted or renewed it.
 	Owner         *Requester `protobuf:"bytes,4,opt,name=owner,proto3" json:"owner,omitempty"`
 	KeyCount      int64      `protobuf:"varint,5,opt,name=key_count,json=keyCount,proto3" json:"key_count,omitempty"` // not in a Contender
 	Keys          [][]byte   `protobuf:"bytes,6,rep,name=keys,proto3" json:"keys,omitempty"`                          // the first three; not in a Contender

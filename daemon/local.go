@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"log/slog"
 	"maps"
 	"net"
 	"net/netip"
@@ -66,21 +65,21 @@ func openLocalAccess(t *tasks, v cluster.View) (*localAccess, error) {
 	case err != nil:
 		return nil, settings.Refusef("%v; delete %s, start cleatd and repeat cleatctl agent add", err, t.Dir.RulesPath())
 	}
-	if err := bindRules(rules, v, t.Log); err != nil {
-		return nil, datadir.SettingError("data-dir", err)
-	}
 	a := &localAccess{
 		tasks: t, view: v, rules: rules, isAdmin: listen.AuthorizeSocketUser(t.Listeners.SocketPath(), os.Getuid()),
 	}
 	a.loopback.Store(new(loopback))
-	return a, nil
+	if len(rules.List()) == 0 || slices.Contains(rules.Lineage(), hexid.Short(v.ClusterID)) {
+		return a, nil
+	}
+	return a, a.bind()
 }
 
-// bindRules keeps the rules only if the member continues the data of the cluster for which they
-// were made, as after a repair, a recovery or a restore of its own backup. In another cluster, the
-// same names may belong to other users.
-func bindRules(rules *agent.Rules, v cluster.View, log *slog.Logger) error {
-	view, err := v.Machine.View()
+// bind ties the rules to this cluster and its ancestors. They stay only if they were made for one of
+// these or for a descendant, as after a recovery or a restore of the cluster's own backup. In another
+// cluster, the same names may belong to other users.
+func (a *localAccess) bind() error {
+	view, err := a.view.Machine.View()
 	if err != nil {
 		return err
 	}
@@ -88,13 +87,19 @@ func bindRules(rules *agent.Rules, v cluster.View, log *slog.Logger) error {
 	if err := errors.Join(err, view.Close()); err != nil {
 		return err
 	}
-	dropped, err := rules.Bind(hexid.Short(v.ClusterID), func(former string) bool {
-		return slices.ContainsFunc(slices.Collect(maps.Keys(lineage)), func(id uint64) bool { return hexid.Short(id) == former })
-	})
-	if dropped > 0 {
-		log.Warn("rules for local users were deleted: they were made for another cluster", "rules", dropped)
+	lineage[a.view.ClusterID] = 0 // a member that joins has no state yet
+	var ids []string
+	for _, id := range slices.Sorted(maps.Keys(lineage)) {
+		ids = append(ids, hexid.Short(id))
 	}
-	return err
+	dropped, err := a.rules.Bind(ids)
+	if dropped > 0 {
+		a.tasks.Log.Warn("rules for local users were dropped: they were made for another cluster", "rules", dropped)
+	}
+	if err != nil { // the next start repeats it
+		a.tasks.Log.Warn("cannot store the rules for local users", "cause", err)
+	}
+	return nil
 }
 
 // start opens what the rules allow. It precedes add, remove and reload.
@@ -131,6 +136,9 @@ func (a *localAccess) add(ctx context.Context, r *admin.AgentAccess) (*admin.Add
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	if err := a.bind(); err != nil {
+		return nil, err
+	}
 	if err := a.rules.Add(agent.Rule{Who: r.Who, User: r.User}); err != nil {
 		return nil, membership.LoginError(err)
 	}

@@ -77,7 +77,7 @@ type Lease struct {
 	ID        string   `json:"id"` // hexadecimal
 	TTL       int64    `json:"ttl_seconds"`
 	Remaining int64    `json:"remaining_seconds"` // -1: unknown
-	Owner     Client   `json:"owner"`             // who has last granted or renewed it
+	Owner     Client   `json:"owner"`             // who was granted it
 	KeyCount  int64    `json:"key_count"`
 	Keys      []string `json:"keys"` // the first three
 }

@@ -119,8 +119,9 @@ var hints = []struct {
 	{rpctypes.ErrEmptyKey, "use a key that is not empty"},
 	{rpctypes.ErrKeyNotFound, "--ignore-value and --ignore-lease need an existing key"},
 	{rpctypes.ErrLeaseProvided, "omit --lease or --ignore-lease"},
-	{rpctypes.ErrNoSpace, "if the store takes the space, delete keys and compact " +
-		"(cleatctl del PREFIX --prefix --compact); " +
+	{rpctypes.ErrNoSpace, "cleatctl du shows whether a prefix has reached its quota; " +
+		"if the whole store takes the space, delete keys and compact " +
+		"(cleatctl del PREFIX --prefix --compact), which discards the history of all keys; " +
 		"otherwise remove files outside the data directory, or enlarge the disk or quota; " +
 		"reads and small deletes still work"},
 	{rpctypes.ErrTooManyOps, "split the transaction, or raise max-txn-ops on all members"},

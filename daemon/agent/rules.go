@@ -42,20 +42,21 @@ func OpenRules(path string) (*Rules, error) {
 	return r, nil
 }
 
-// Bind makes the rules those of a cluster. It deletes them if they were made for another one, unless
-// this one continues that, and says how many. It precedes all other calls.
-func (r *Rules) Bind(cluster string, continues func(former string) bool) (dropped int, _ error) {
-	old := *r.now.Load()
-	next := old
-	next.Cluster = cluster
-	if old.Cluster != cluster && !continues(old.Cluster) {
-		next.Rules = nil
+// Lineage returns the IDs of the clusters for which a member's rules hold.
+func (r *Rules) Lineage() []string { return r.now.Load().Lineage }
+
+// Bind makes the rules hold for the clusters of a lineage, and says how many it has dropped: all,
+// unless they held for one of these before. The error only means that the file has not changed.
+func (r *Rules) Bind(lineage []string) (dropped int, _ error) {
+	r.writing.Lock()
+	defer r.writing.Unlock()
+	next := *r.now.Load()
+	if !slices.ContainsFunc(lineage, func(id string) bool { return slices.Contains(next.Lineage, id) }) {
+		dropped, next.Rules = len(next.Rules), nil
 	}
+	next.Lineage = lineage
 	r.now.Store(&next)
-	if old.Cluster == cluster || len(old.Rules) == 0 { // so that a start needs no disk space
-		return 0, nil
-	}
-	return len(old.Rules) - len(next.Rules), next.writeFile(r.path)
+	return dropped, next.writeFile(r.path)
 }
 
 // List returns the rules in the order in which they were made. The caller must not change them.
@@ -102,9 +103,10 @@ const stateFormat = 1
 
 // state is the content of a file of rules.
 type state struct {
-	Format  int    `json:"format"`
-	Cluster string `json:"cluster_id,omitempty"` // an agent knows it after its first connection, a member from Bind
-	Rules   []Rule `json:"rules"`
+	Format  int      `json:"format"`
+	Cluster string   `json:"cluster_id,omitempty"` // an agent knows it after its first connection
+	Lineage []string `json:"lineage,omitempty"`    // only on a member; see Bind
+	Rules   []Rule   `json:"rules"`
 }
 
 func readRules(path string) (s state, err error) {

@@ -7,18 +7,25 @@ import (
 	"testing"
 )
 
-func TestRules_StayOnlyInTheirClusterAndItsDescendants(t *testing.T) {
+func TestRules_StayOnlyInClustersWithACommonAncestor(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "rules.json")
 	for i, start := range []struct {
-		cluster, ancestor string
-		rules             int
-	}{{"a", "none", 0}, {"a", "none", 1}, {"b", "a", 1}, {"b", "none", 1}, {"c", "a", 0}, {"b", "none", 0}} {
+		lineage []string
+		rules   int
+	}{
+		{[]string{"a"}, 0},
+		{[]string{"a", "restored"}, 1},
+		{[]string{"a", "restored again"}, 1},
+		{[]string{"restored again"}, 1},
+		{[]string{"other", "restored from other"}, 0},
+		{[]string{"a"}, 0},
+	} {
 		rules, err := OpenRules(path)
 		if err == nil {
-			_, err = rules.Bind(start.cluster, func(former string) bool { return former == start.ancestor })
+			_, err = rules.Bind(start.lineage)
 		}
 		if err != nil || len(rules.List()) != start.rules {
-			t.Fatalf("start %d: %v, %v", i, rules, err)
+			t.Fatalf("in %q: %v, %v", start.lineage, rules, err)
 		}
 		if i > 0 {
 			continue

@@ -142,6 +142,7 @@ func (s *authServer) authStatus(ctx context.Context, c call, _ *pb.AuthStatusReq
 // does. If the user is to have no password, it drops one that was sent, so that
 // the log does not keep it.
 func (s *authServer) userAdd(ctx context.Context, c call, r *pb.AuthUserAddRequest) (any, error) {
+	r = proto.CloneOf(r) // a repetition needs the password
 	if r.GetOptions().GetNoPassword() {
 		r.Password, r.HashedPassword = "", ""
 	} else if err := s.hashPassword(ctx, c, &r.Password, &r.HashedPassword); err != nil {

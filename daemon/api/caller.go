@@ -196,7 +196,8 @@ func (c *caller) localIdentity(ctx context.Context) (state.Identity, error) {
 // refuses a request that was identified by older rules, and has then changed nothing. etcd leaves
 // the repetition to a client with a password, so any change of a user would fail the requests of
 // all that have a certificate. A JWT keeps its old revision, and its client must log in again.
-func underCurrentRules[P any](ctx context.Context, c call, handle handler[P], request P) (any, error) {
+// The handler must leave its request fit for another call.
+func underCurrentRules[P, R any](ctx context.Context, c call, handle func(context.Context, call, P) (R, error), request P) (R, error) {
 	for {
 		response, err := handle(ctx, c, request)
 		if !errors.Is(err, auth.ErrOldRevision) && !errors.Is(err, auth.ErrUserEmpty) {
@@ -205,7 +206,7 @@ func underCurrentRules[P any](ctx context.Context, c call, handle handler[P], re
 		refused := c.id
 		c.resolve(ctx)
 		if c.err != nil || c.id == refused || ctx.Err() != nil {
-			return nil, err
+			return response, err
 		}
 	}
 }

@@ -88,7 +88,7 @@ func waiting[P proto.Message](s *recipeServer, rpc string, handle handler[P]) ha
 
 // writeTxn runs a writing transaction with the caller's permissions.
 func (s *recipeServer) writeTxn(ctx context.Context, c call, r *pb.TxnRequest) (*pb.TxnResponse, error) {
-	return decodeTxn(s.writer.submitTxn(ctx, c, r))
+	return decodeTxn(underCurrentRules(ctx, c, s.writer.submitTxn, r)) // recipeError hides the refusal from the dispatcher
 }
 
 // readTxn runs a linearizable transaction that reads one key, which needs no admission.

@@ -125,11 +125,14 @@ func (s *recipeServer) resign(ctx context.Context, c call, r *recipe.ResignReque
 }
 
 func (s *recipeServer) leader(ctx context.Context, c call, r *recipe.LeaderRequest) (any, error) {
-	id, err := c.identity(ctx)
-	if err != nil {
-		return nil, s.recipeError("Leader", err)
-	}
-	read, err := s.readTxn(ctx, id, txnOf(rangeOp(oldestKey(string(r.Name)+"/"))))
+	oldest := txnOf(rangeOp(oldestKey(string(r.Name) + "/")))
+	read, err := underCurrentRules(ctx, c, func(ctx context.Context, c call, r *pb.TxnRequest) (*pb.TxnResponse, error) {
+		id, err := c.identity(ctx)
+		if err != nil {
+			return nil, err
+		}
+		return s.readTxn(ctx, id, r)
+	}, oldest)
 	if err != nil {
 		return nil, s.recipeError("Leader", err)
 	}

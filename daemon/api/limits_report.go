@@ -122,15 +122,15 @@ func (s *browseServer) quotas(ctx context.Context, c call, r *admin.QuotasReques
 	return response, nil
 }
 
-// scrapedLimits returns the limits that a scrape at the client port gets. A user without a role
-// belongs to no team. That is how Prometheus connects, and its alerts must name every team.
+// scrapedLimits returns the limits that a scrape at the client port gets. A user that exists without
+// a role belongs to no team. That is how Prometheus connects, and its alerts must name every team.
 func (s *Server) scrapedLimits(r *http.Request) []*admin.LimitUse {
 	from, err := admission.HTTPPeerOf(r.Context())
 	if err != nil {
 		return nil
 	}
 	rules := s.config.Machine.Rules()
-	if user, _ := rules.User(from.Identity.Name); len(user.Roles) == 0 {
+	if user, known := rules.User(from.Identity.Name); known && len(user.Roles) == 0 {
 		return s.ReportedLimits()
 	}
 	return visibleLimits(rules, auth.Caller(from.Identity), s.ReportedLimits())

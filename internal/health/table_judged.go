@@ -155,7 +155,7 @@ const (
 		"or raise the quota in the access file and run cleatctl access apply"
 	lowerRate = "cleatctl top clients shows who writes; " +
 		"write less, or raise the rate in the access file and run cleatctl access apply"
-	revokeLeases = "if its application leaks them, fix that, and run cleatctl lease revoke --owner {user}, " +
+	revokeLeases = "if its application leaks them, fix that, and run cleatctl lease revoke --owner USER, " +
 		"which also deletes their keys"
 )
 

@@ -250,7 +250,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "More than 5% of {{ $labels.grpc_method }} requests to cleat member {{ $labels.instance }} fail."
-          description: "The log of the member has the reason: journalctl -u cleatd."
+          description: "Unless CleatTeamAtLimit fires too, the log of the member has the reason: journalctl -u cleatd."
           runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatfailedrequests"
       - alert: CleatSlowRequests
         expr: |

@@ -404,7 +404,7 @@ tests:
         alertname: CleatFailedRequests
         exp_alerts:
           - exp_labels: {job: cleat, instance: a, grpc_method: Put, severity: warning}
-            exp_annotations: {summary: "More than 5% of Put requests to cleat member a fail.", description: "The log of the member has the reason: journalctl -u cleatd.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatfailedrequests"}
+            exp_annotations: {summary: "More than 5% of Put requests to cleat member a fail.", description: "Unless CleatTeamAtLimit fires too, the log of the member has the reason: journalctl -u cleatd.", runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatfailedrequests"}
       - eval_time: 50m
         alertname: CleatSlowRequests
         exp_alerts:

@@ -21,7 +21,7 @@ import (
 // limitedTeams has a team with a prefix of its own, and one whose prefix shares a quota with others.
 const limitedTeams = `
 authentication: true
-users: {root: {roles: [root]}, alice: {roles: [shop]}, bob: {roles: [batch]}}
+users: {root: {roles: [root]}, alice: {roles: [shop]}, bob: {roles: [batch]}, prometheus: {roles: []}}
 roles:
   shop: {permissions: [{allow: readwrite, prefix: /shop/}], rate: {writes: 5000}}
   batch: {permissions: [{allow: readwrite, prefix: /jobs/batch/}], rate: {writes: 1}}
@@ -164,6 +164,7 @@ func TestLimits_ShowATeamOnlyItsOwn(t *testing.T) {
 		"alice":      {`cleat_limit_used{kind="quota",subject="/shop/"} 1000`, "!jobs", "!batch"},
 		"bob":        {`cleat_limit_max{kind="quota",subject="/jobs/"} 3000`, "!3456", "!shop"},
 		"prometheus": {`subject="/shop/"} 1000`, `subject="/jobs/"} 3456`},
+		"stranger":   {"200 OK", "!cleat_limit"},
 	} {
 		client := &http.Client{Transport: &http.Transport{TLSClientConfig: m.IssueCertificate(t, user).TLS(t)}}
 		awaitTexts(t, limitSeries(client), "https://"+m.client, texts...)

@@ -169,9 +169,8 @@ func leaseListCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "list",
 		Usage: "List active leases",
-		Description: `With --long, which is for administrators, USER and ADDRESS name the client that has
-last granted or renewed the lease. If no member remembers it, as after a restart, USER is
-the lease's owner, who was granted it.
+		Description: `With --long, which is for administrators, USER is the lease's owner, who was granted it.
+ADDRESS is where that user has last granted or renewed it, if a member remembers that.
 
 Examples:
   cleatctl lease list
