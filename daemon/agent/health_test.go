@@ -38,6 +38,11 @@ var (
 func newIdentity(t *testing.T, u *upstream) *identity {
 	i := &identity{user: "alice", bundle: u.bundle, upstream: u, stalled: make(chan struct{}, 1)}
 	i.agent = &Agent{dir: t.TempDir(), log: slog.New(slog.DiscardHandler), identities: map[string]*identity{i.user: i}}
+	var err error
+	i.agent.rules, err = OpenRules(filepath.Join(i.agent.dir, "agent.json"))
+	if err != nil {
+		t.Fatal(err)
+	}
 	return i
 }
 

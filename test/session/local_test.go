@@ -39,15 +39,18 @@ func TestMember_ChoosesTheUserByPeerCredentials(t *testing.T) {
 	if out := m.must(t, "agent add --for 60234 app"); out != "60234 acts as user app of the cluster\n" {
 		t.Errorf("agent add printed %q", out)
 	}
-	m.json(t, "agent add --for @60235 root", "")
-	if out := m.must(t, "agent list"); out != "60234, app, as its roles permit\n@60235, root, as its roles permit\n" {
+	want(0, "agent add --for @60235 root", false, "has the role root")
+	m.must(t, "user add ops --no-password")
+	m.json(t, "agent add --for @60235 ops", "")
+	if out := m.must(t, "agent list"); out != "60234, app, as its roles permit\n@60235, ops, as its roles permit\n" {
 		t.Errorf("the list is %q", out)
 	}
 	want(app, "get app/k", true, "v\n")
 	want(app, "put app/k w", false, "user app ")
 	want(other, "get app/k", false, "cleatctl agent add --for 60236 USER")
 	want(dynamic, "get app/k", false, "--for @GROUP USER; its unit has DynamicUser=yes")
-	want(ops, "put other v", true, "OK")
+	m.must(t, "user grant-role ops root")
+	want(ops, "put other v", false, "permission denied")
 	for _, line := range []string{
 		"token create --client x", "invite", "ca status", "backup list", "agent list", "agent add --for 60236 root",
 		"agent remove 60234",
