@@ -191,9 +191,14 @@ compare-failures: STORES ?= cleat,etcd
 compare-failures: setup build peers kube-apiserver ## fail each member of cleat and etcd under Patroni and kube-apiserver, and print the table (as root); STORES=cleat and FAULTS=frozen select
 	cd test/programs && go test -tags $(TAGS),integration -v -timeout 60m -run '^TestSingleFailures_' -stores $(STORES) $(if $(FAULTS),-faults $(FAULTS))
 
+.PHONY: compare-teams
+compare-teams: STORES ?= cleat,etcd
+compare-teams: setup build peers kube-apiserver ## run two kube-apiservers and a lock holder beside a noisy user on cleat and etcd, and print the table (as root); STORES=cleat selects, PHASE=10s shortens
+	cd test/programs && go test -tags $(TAGS),integration -v -timeout 60m -run '^TestTeams_' -stores $(STORES) $(if $(PHASE),-phase $(PHASE))
+
 .PHONY: long
 long: ARCHES = $(shell go env GOHOSTARCH)
-long: setup build peers node helm image minio fleet life dapr vitess compare-memory compare-failures ## long comparisons with etcd, also of memory and failures, fleet events, a cluster's life, long leases, many renewals, a soak test, Kubernetes, Dapr and Vitess on cleat, backups in MinIO
+long: setup build peers node helm image minio fleet life dapr vitess compare-memory compare-failures compare-teams ## long comparisons with etcd, also of memory, failures and a noisy user, fleet events, a cluster's life, long leases, many renewals, a soak test, Kubernetes, Dapr and Vitess on cleat, backups in MinIO
 	@$(GO_TEST) ./test/session -long-leases -all-forms -renewals 100
 	@$(GO_TEST) ./internal/backup/s3 -run Bucket -minio
 	@$(GO_TEST) ./test/session -run Bucket -minio

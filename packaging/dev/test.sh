@@ -119,11 +119,11 @@ rest_packages() {
 }
 
 # These are the suites that no other lane runs; released and mutants are part of make test.
-# Only make life runs life, and only make compare-failures runs the single failures.
+# Only make life runs life, and only make compare-failures and compare-teams run their tests.
 rest_programs() {
 	local code=0 others
 	others=$(IFS='|' && echo "${ci_suites[*]}|compat|support/.*|simulation|model|released|mutants|life")
-	run -skip '^TestSingleFailures_' ./test/ui $(go list ./test/... | grep -vE "/cleat/test/(ui|$others)\$") || code=1
+	run -skip '^Test(SingleFailures|Teams)_' ./test/ui $(go list ./test/... | grep -vE "/cleat/test/(ui|$others)\$") || code=1
 	run -run "$at_any_date" ./test/upgrade || code=1
 	go test -C packaging/tools -vet=off ./... || code=1
 	# The test of memory overloads the machine by itself, so only make lab runs it.

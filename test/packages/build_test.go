@@ -22,7 +22,10 @@ import (
 const baseTools = "awk bash cat chmod cmp cp cut date dirname find grep gzip install ln ls mkdir mv realpath rm sed sh sort tail uname"
 
 // testTargets may install tools. The target test is not among them.
-var testTargets = []string{"setup", "ci", "test-all", "lab", "faults", "fleet", "model", "compare-failures", "long", "lint-packages", "release"}
+var testTargets = []string{
+	"setup", "ci", "test-all", "lab", "faults", "fleet", "model", "compare-failures", "compare-teams", "long",
+	"lint-packages", "release",
+}
 
 // bareMachine is a copy of the checkout, and a PATH with only Go, make and baseTools.
 // The user seems to be root, and the installers only print their arguments.

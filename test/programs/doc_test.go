@@ -10,6 +10,11 @@
 // members of cleat or etcd fails:
 //
 //	make compare-failures STORES=cleat FAULTS=frozen,cut
+//
+// The files teams_*.go have another, in which two kube-apiservers and a lock holder share such a
+// cluster with a noisy user:
+//
+//	make compare-teams STORES=cleat PHASE=10s
 package programs
 
 import (

@@ -6,7 +6,6 @@ package programs
 
 import (
 	"context"
-	"fmt"
 	"os/exec"
 	"regexp"
 	"slices"
@@ -16,7 +15,9 @@ import (
 	"time"
 
 	"github.com/cleatd/cleat/test/support/testca"
+	"github.com/cleatd/cleat/test/support/testcluster"
 	"github.com/cleatd/cleat/test/support/testkube"
+	"github.com/cleatd/cleat/test/support/testnetwork"
 	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
@@ -47,7 +48,7 @@ func (d *database) start(t *testing.T, s *store) {
 	d.own(t, s.app.Dir, s.app.CAFile, s.app.CertFile, s.app.KeyFile)
 	roles := map[string]string{}
 	for i, name := range []string{"one", "two"} {
-		d.etcd3 = s.patroni[i]
+		d.etcd3 = s.patroni(i)
 		d.patronis = append(d.patronis, &patroniLog{Process: d.postgres.start(t, name, 8008+i, 5432+i)})
 		roles[name] = []string{"leader", "replica"}[i]
 		d.await(t, roles)
@@ -129,17 +130,23 @@ const (
 )
 
 // kubernetes is a kube-apiserver that has the addresses of all members.
-type kubernetes struct{ *testkube.APIServer }
+type kubernetes struct {
+	*testkube.APIServer
+	process *testprocess.Process
+}
 
-func startKubernetes(t *testing.T, dir string, s *store) *kubernetes {
+func startKubernetes(t *testing.T, s *store, port string, c testcluster.Certificate, flags ...string) *kubernetes {
 	t.Helper()
-	k := &kubernetes{testkube.NewAPIServer(t, dir, "127.0.0.1", "6443", testca.Root(t, "kubernetes"), requestTimeout)}
-	flags := slices.Concat(k.Flags, []string{
+	host := testnetwork.Address(len(s.members)) // the test's own
+	k := &kubernetes{
+		APIServer: testkube.NewAPIServer(t, t.TempDir(), host, port, testca.Root(t, "kubernetes"), requestTimeout),
+	}
+	flags = slices.Concat(k.Flags, flags, []string{
 		"--etcd-servers", strings.Join(s.urls(), ","),
-		"--etcd-cafile", s.app.CAFile, "--etcd-certfile", s.app.CertFile, "--etcd-keyfile", s.app.KeyFile,
+		"--etcd-cafile", c.CAFile, "--etcd-certfile", c.CertFile, "--etcd-keyfile", c.KeyFile,
 	})
-	p := testprocess.Start(t, exec.Command(testprocess.Program(t, ".build/kubernetes/kube-apiserver"), flags...))
-	t.Cleanup(p.Kill) // a graceful stop takes long
+	k.process = testprocess.Start(t, exec.Command(testprocess.Program(t, ".build/kubernetes/kube-apiserver"), flags...))
+	t.Cleanup(k.process.Kill) // a graceful stop takes long
 	testprocess.Eventually(t, "kube-apiserver is ready", func() error { return k.Ready(t.Context()) })
 	if err := k.Call(t.Context(), "POST", configMaps, `{"metadata": {"name": "read"}}`, nil); err != nil {
 		t.Fatal(err)
@@ -159,10 +166,7 @@ func (k *kubernetes) startRequests(t *testing.T) (stop func() (writes, reads tal
 		err := k.Call(t.Context(), method, path, body, nil)
 		mu.Lock()
 		defer mu.Unlock()
-		c.sent++
-		if err != nil {
-			c.fail(fmt.Sprintf("%.250s", err), 1)
-		}
+		c.note(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	running.Go(func() {

@@ -13,6 +13,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"os"
 	"os/exec"
 	"regexp"
 	"slices"
@@ -34,14 +35,18 @@ import (
 	"github.com/cleatd/cleat/test/support/testprocess"
 )
 
-// store is three members of cleat or of etcd, with default settings and mutual TLS. Each has a network
-// namespace, and the applications are in the test's.
+// store is three members of cleat or of etcd, with mutual TLS. Each has a network namespace, and the
+// applications are in the test's.
 type store struct {
 	network *testnetwork.Network
 	members []*member
-	app     testcluster.Certificate // of all clients
+	flags   []string            // of each member
+	cleatd  *testcluster.Member // the first member; nil for etcd
+
+	issue   func(user string) testcluster.Certificate
+	patroni func(i int) string      // returns the section etcd3 for one of the two Patronis
+	app     testcluster.Certificate // of the user app
 	tls     *tls.Config             // with that certificate
-	patroni [2]string               // the section etcd3 for each of the two Patronis
 }
 
 // member is one member of a store through all its restarts.
@@ -56,17 +61,18 @@ func (m *member) host() string       { return testnetwork.Address(m.index) }
 func (m *member) address() string    { return m.host() + ":2379" }
 func (m *member) start(t *testing.T) { m.process = m.launch(t) }
 
-// A starter starts the members of a store, and sets app and patroni.
+// A starter starts the members of a store, with their data below dir, and sets issue and patroni.
 type starter func(t *testing.T, dir string, s *store)
 
 var starters = map[string]starter{"cleat": startCleat, "etcd": startEtcd}
 
-func startStore(t *testing.T, dir string, start starter) *store {
+func startStore(t *testing.T, dir string, start starter, flags ...string) *store {
 	t.Helper()
-	s := &store{members: []*member{{index: 0}, {index: 1}, {index: 2}}}
+	s := &store{members: []*member{{index: 0}, {index: 1}, {index: 2}}, flags: flags}
 	s.network = testnetwork.New(t, len(s.members))
 	s.network.Attach()
 	start(t, dir, s)
+	s.app = s.issue("app")
 	s.tls = s.app.TLS(t)
 	s.awaitHealthy(t)
 	return s
@@ -74,18 +80,17 @@ func startStore(t *testing.T, dir string, start starter) *store {
 
 // startCleat gives each Patroni an agent, as docs/operate/postgresql.md does.
 func startCleat(t *testing.T, dir string, s *store) {
-	var first *testcluster.Member
 	for _, m := range s.members {
 		cleatd := &testcluster.Member{
-			Dir: testprocess.MemoryDir(t), Namespace: s.network.Namespace(m.index),
-			Flags: []string{"--name=" + m.name(), "--advertise=" + m.host()},
+			Dir: subdir(t, dir, m.name()), Namespace: s.network.Namespace(m.index),
+			Flags: append([]string{"--name=" + m.name(), "--advertise=" + m.host()}, s.flags...),
 		}
-		if first == nil {
-			first = cleatd
+		if s.cleatd == nil {
+			s.cleatd = cleatd
 			cleatd.Start(t)
 		} else {
 			cleatd.StartWaiting(t)
-			cleatd.Join(t, first)
+			cleatd.Join(t, s.cleatd)
 		}
 		m.process = cleatd.Process
 		m.launch = func(t *testing.T) *testprocess.Process {
@@ -93,22 +98,23 @@ func startCleat(t *testing.T, dir string, s *store) {
 			return cleatd.Process
 		}
 	}
-	s.app = first.IssueCertificateIn(t, dir+"/client", "app")
-	for i := range s.patroni {
+	s.issue = func(user string) testcluster.Certificate { return s.cleatd.IssueCertificateIn(t, dir+"/"+user, user) }
+	s.patroni = func(i int) string {
 		address := fmt.Sprint("127.0.0.1:", 2390+i)
-		login := first.Ctl(t, "token", "create", "--client", "app")
+		login := s.cleatd.Ctl(t, "token", "create", "--client", "app")
 		agent := testcluster.StartWaiting(t, "--listen-agent=app@"+address)
 		agent.Ctl(t, append(strings.Fields(login)[1:], "--agent")...)
-		s.patroni[i] = fmt.Sprintf("hosts: %q", address)
+		return fmt.Sprintf("hosts: %q", address)
 	}
 }
 
 // startEtcd gives each Patroni the addresses of all members.
 func startEtcd(t *testing.T, dir string, s *store) {
 	ca := testca.Root(t, "etcd")
-	pair := testca.Write(t, dir+"/app.pem", ca.Client(t, "app").WithKey(t))
-	s.app = testcluster.Certificate{
-		Dir: dir, CAFile: testca.Write(t, dir+"/ca.crt", testca.PEM(ca)), CertFile: pair, KeyFile: pair,
+	caFile := testca.Write(t, dir+"/ca.crt", testca.PEM(ca))
+	s.issue = func(user string) testcluster.Certificate {
+		pair := testca.Write(t, dir+"/"+user+".pem", ca.Client(t, user).WithKey(t))
+		return testcluster.Certificate{Dir: dir, CAFile: caFile, CertFile: pair, KeyFile: pair}
 	}
 	var peers []string
 	for _, m := range s.members {
@@ -125,21 +131,41 @@ func startEtcd(t *testing.T, dir string, s *store) {
 			"--name", m.name(), "--data-dir", dir + "/" + m.name(), "--initial-cluster", strings.Join(peers, ","),
 			"--listen-client-urls", client, "--advertise-client-urls", client,
 			"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
-			"--client-cert-auth", "--trusted-ca-file", s.app.CAFile, "--cert-file", own, "--key-file", own,
-			"--peer-client-cert-auth", "--peer-trusted-ca-file", s.app.CAFile,
+			"--client-cert-auth", "--trusted-ca-file", caFile, "--cert-file", own, "--key-file", own,
+			"--peer-client-cert-auth", "--peer-trusted-ca-file", caFile,
 			"--peer-cert-file", own, "--peer-key-file", own,
 		}
 		m.launch = func(t *testing.T) *testprocess.Process {
-			p := testprocess.Start(t, exec.Command("ip", args...))
+			p := testprocess.Start(t, exec.Command("ip", slices.Concat(args, s.flags)...))
 			t.Cleanup(p.Kill) // after SIGTERM it would wait for the other members
 			return p
 		}
 		m.start(t)
 	}
-	for i := range s.patroni {
-		s.patroni[i] = fmt.Sprintf("hosts: %q, protocol: https, cacert: %s, cert: %s, key: %[3]s",
-			strings.ReplaceAll(strings.Join(s.urls(), ","), "https://", ""), s.app.CAFile, pair)
+	s.patroni = func(int) string {
+		return fmt.Sprintf("hosts: %q, protocol: https, cacert: %s, cert: %s, key: %[3]s",
+			strings.ReplaceAll(strings.Join(s.urls(), ","), "https://", ""), caFile, s.app.CertFile)
 	}
+}
+
+func subdir(t *testing.T, parent, name string) string {
+	t.Helper()
+	dir := parent + "/" + name
+	if err := os.Mkdir(dir, 0o755); err != nil {
+		t.Fatal(err)
+	}
+	return dir
+}
+
+// client returns a client of all members, which is closed with the test.
+func (s *store) client(t *testing.T, config *tls.Config) *clientv3.Client {
+	t.Helper()
+	client, err := clientv3.New(clientv3.Config{Endpoints: s.urls(), TLS: config, Logger: zap.NewNop()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = client.Close() }) // it may be closed already
+	return client
 }
 
 func (s *store) urls() (all []string) {
@@ -213,12 +239,10 @@ func (s *store) status(ctx context.Context, m *member) (*pb.StatusResponse, erro
 // of kube-apiserver, whose client reconnects after a backoff.
 func (s *store) awaitTransactions(t *testing.T, m *member) {
 	t.Helper()
-	client := &http.Client{Transport: &http.Transport{TLSClientConfig: s.tls.Clone()}, Timeout: testprocess.Timeout}
-	defer client.CloseIdleConnections()
-	goal := transactions(t, client, m) + 5
+	goal := s.transactions(t, m) + 5
 	testprocess.Eventually(t, "kube-apiserver uses "+m.name(), func() error {
 		<-time.After(200 * time.Millisecond) // metrics are expensive
-		if n := transactions(t, client, m); n < goal {
+		if n := s.transactions(t, m); n < goal {
 			return fmt.Errorf("it has received %d transactions, want %d", n, goal)
 		}
 		return nil
@@ -227,8 +251,20 @@ func (s *store) awaitTransactions(t *testing.T, m *member) {
 
 var transactionsMetric = regexp.MustCompile(`(?m)^grpc_server_started_total\{grpc_method="Txn".*\} (\d+)$`)
 
-func transactions(t *testing.T, client *http.Client, m *member) int {
+func (s *store) transactions(t *testing.T, m *member) int {
 	t.Helper()
+	match := transactionsMetric.FindSubmatch(s.metrics(t, m))
+	if match == nil { // the series may begin with the first transaction
+		return 0
+	}
+	n, _ := strconv.Atoi(string(match[1])) // it has only digits
+	return n
+}
+
+func (s *store) metrics(t *testing.T, m *member) []byte {
+	t.Helper()
+	client := &http.Client{Transport: &http.Transport{TLSClientConfig: s.tls.Clone()}, Timeout: testprocess.Timeout}
+	defer client.CloseIdleConnections()
 	response, err := client.Get("https://" + m.address() + "/metrics")
 	if err != nil {
 		t.Fatal(err)
@@ -238,22 +274,14 @@ func transactions(t *testing.T, client *http.Client, m *member) int {
 	if err != nil {
 		t.Fatal(err)
 	}
-	match := transactionsMetric.FindSubmatch(text)
-	if match == nil { // the series may begin with the first transaction
-		return 0
-	}
-	n, _ := strconv.Atoi(string(match[1])) // it has only digits
-	return n
+	return text
 }
 
 // writeBacklog writes values that cannot be compressed. It repeats writes, because the members may
 // be electing a leader.
 func (s *store) writeBacklog(t *testing.T) {
 	t.Helper()
-	client, err := clientv3.New(clientv3.Config{Endpoints: s.urls(), TLS: s.tls, Logger: zap.NewNop()})
-	if err != nil {
-		t.Fatal(err)
-	}
+	client := s.client(t, s.tls)
 	defer client.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), testprocess.Timeout)
 	defer cancel()

@@ -7,6 +7,7 @@ package programs
 import (
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -24,6 +25,22 @@ func (c *tally) fail(text string, n int) {
 	c.errors[text] += n
 }
 
+// note counts a request, which has failed unless err is nil.
+func (c *tally) note(err error) {
+	c.sent++
+	if err != nil {
+		c.fail(errorText(err), 1)
+	}
+}
+
+// incidental matches the generated name of an object, and a long number such as a share of leases.
+var incidental = regexp.MustCompile(`\b([a-z2-7]{26}|\d{5,})\b`)
+
+// errorText is the same for errors that differ only in what is incidental.
+func errorText(err error) string {
+	return fmt.Sprintf("%.250s", incidental.ReplaceAllString(err.Error(), "…"))
+}
+
 func (c *tally) add(other tally) {
 	c.sent += other.sent
 	for text, n := range other.errors {
@@ -38,7 +55,18 @@ func (c tally) failed() (total int) {
 	return total
 }
 
+func (c tally) succeeded() int { return c.sent - c.failed() }
+
 func (c tally) String() string { return fmt.Sprintf("%d of %d", c.failed(), c.sent) }
+
+// details returns each error with its number, after a line break.
+func (c tally) details() string {
+	var text strings.Builder
+	for _, err := range slices.Sorted(maps.Keys(c.errors)) {
+		fmt.Fprintf(&text, "\n%5d %s", c.errors[err], err)
+	}
+	return text.String()
+}
 
 // outcome is what the applications have noticed of faults.
 type outcome struct {
@@ -48,14 +76,8 @@ type outcome struct {
 }
 
 func (o outcome) String() string {
-	var text strings.Builder
-	fmt.Fprintf(&text, "failed: %v writes, %v reads, %v requests of Patroni", o.writes, o.reads, o.patroni)
-	for _, c := range []tally{o.writes, o.reads, o.patroni} {
-		for _, err := range slices.Sorted(maps.Keys(c.errors)) {
-			fmt.Fprintf(&text, "\n%5d %s", c.errors[err], err)
-		}
-	}
-	return text.String()
+	return fmt.Sprintf("failed: %v writes, %v reads, %v requests of Patroni", o.writes, o.reads, o.patroni) +
+		o.writes.details() + o.reads.details() + o.patroni.details()
 }
 
 // table has the sums of outcomes, by the names of the fault and the store.

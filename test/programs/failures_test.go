@@ -18,7 +18,7 @@ import (
 )
 
 var (
-	storeNames = flag.String("stores", "", "run TestSingleFailures on these stores: cleat, etcd, or both with a comma")
+	storeNames = flag.String("stores", "", "run the long tests on these stores: cleat, etcd, or both with a comma")
 	faultNames = flag.String("faults", "killed,frozen,cut,behind", "the faults of TestSingleFailures")
 )
 
@@ -67,7 +67,7 @@ func TestSingleFailures_DemoteNoPrimary(t *testing.T) {
 			s := startStore(t, dir, starters[name])
 			defer db.stop()
 			db.start(t, s)
-			k := startKubernetes(t, dir, s)
+			k := startKubernetes(t, s, "6443", s.app)
 			for _, f := range chosen {
 				for _, m := range s.leaderLast(t) {
 					o := faults[f].run(t, s, m, db, k)

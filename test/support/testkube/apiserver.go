@@ -79,16 +79,7 @@ func (a *APIServer) Ready(ctx context.Context) error {
 
 // Call sends a request once, and decodes the response into result unless that is nil.
 func (a *APIServer) Call(ctx context.Context, method, path, body string, result any) error {
-	request, err := http.NewRequestWithContext(ctx, method, a.URL+path, strings.NewReader(body))
-	if err != nil {
-		return err
-	}
-	request.Header.Set("Authorization", "Bearer "+a.Token)
-	request.Header.Set("Content-Type", "application/json")
-	if method == "PATCH" {
-		request.Header.Set("Content-Type", "application/merge-patch+json")
-	}
-	response, err := a.client.Do(request)
+	response, err := a.send(ctx, a.client, method, path, body)
 	if err != nil {
 		return err
 	}
@@ -105,4 +96,30 @@ func (a *APIServer) Call(ctx context.Context, method, path, body string, result 
 		return err
 	}
 	return json.Unmarshal(text, result)
+}
+
+// Watch returns the events of a collection as a stream of JSON objects, until ctx is done. It
+// begins with the objects that exist.
+func (a *APIServer) Watch(ctx context.Context, collection string) (io.ReadCloser, error) {
+	response, err := a.send(ctx, &http.Client{Transport: a.client.Transport}, "GET", collection+"?watch=true", "")
+	if err != nil {
+		return nil, err
+	}
+	if response.StatusCode != http.StatusOK {
+		return nil, errors.Join(fmt.Errorf("watch %s: %s", collection, response.Status), response.Body.Close())
+	}
+	return response.Body, nil
+}
+
+func (a *APIServer) send(ctx context.Context, client *http.Client, method, path, body string) (*http.Response, error) {
+	request, err := http.NewRequestWithContext(ctx, method, a.URL+path, strings.NewReader(body))
+	if err != nil {
+		return nil, err
+	}
+	request.Header.Set("Authorization", "Bearer "+a.Token)
+	request.Header.Set("Content-Type", "application/json")
+	if method == "PATCH" {
+		request.Header.Set("Content-Type", "application/merge-patch+json")
+	}
+	return client.Do(request)
 }
