@@ -63,7 +63,8 @@ func openLocalAccess(t *tasks, v cluster.View) (*localAccess, error) {
 	case settings.IsTransient(err), errors.Is(err, fs.ErrPermission): // the file may be intact
 		return nil, datadir.SettingError("data-dir", err)
 	case err != nil:
-		return nil, settings.Refusef("%v; delete %s, start cleatd and repeat cleatctl agent add", err, t.Dir.RulesPath())
+		return nil, settings.Refusef("%v; delete %s, start cleatd and repeat cleatctl agent add",
+			err, t.Dir.RulesPath())
 	}
 	a := &localAccess{
 		tasks: t, view: v, rules: rules, isAdmin: listen.AuthorizeSocketUser(t.Listeners.SocketPath(), os.Getuid()),
@@ -119,7 +120,8 @@ func (a *localAccess) authorize(uid uint32, gids []uint32) (state.Identity, erro
 		return state.Identity{Name: rule.User, Local: true}, nil
 	}
 	who, advice := agent.Who(uid)
-	return id, fmt.Errorf("%w; to admit an application, run as root: cleatctl agent add --for %s USER%s", err, who, advice)
+	return id, fmt.Errorf("%w; to admit an application, run as root: cleatctl agent add --for %s USER%s",
+		err, who, advice)
 }
 
 // loopbackUser returns the user of callers without TLS at an address, or "".

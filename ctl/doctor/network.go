@@ -185,7 +185,7 @@ func (e *examination) agentSocket(mode fs.FileMode) {
 		e.add(Warning, "socket", "systemctl restart cleatd.socket", "only root and the group %s can connect to %s (mode %04o), whatever cleatctl agent list says", socketGroup, e.Socket, mode)
 		return
 	}
-	e.add(OK, "socket", "", "every user can connect to %s, and the rules of cleatctl agent list decide who has access", e.Socket)
+	e.add(OK, "socket", "", "every user can connect to %s, and this machine's rules decide who has access", e.Socket)
 }
 
 func groupName(gid string) string {

@@ -108,7 +108,8 @@ func Who(uid uint32) (who, advice string) {
 		return u.Username, ""
 	}
 	if isDynamic(uid) {
-		return "@GROUP", "; its unit has DynamicUser=yes, so first create a group and set SupplementaryGroups=GROUP there"
+		return "@GROUP", "; its unit has DynamicUser=yes, " +
+			"so first create a group and set SupplementaryGroups=GROUP there"
 	}
 	return who, ""
 }

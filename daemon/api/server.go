@@ -244,7 +244,8 @@ func New(c Config) (*Server, error) {
 	s.listeners = listener.NewGroup(s.lifetime, listener.Config{
 		NetworkGRPC: s.networkGRPC, SocketGRPC: s.socketGRPC, HTTP: s.http, Metrics: s.metricsHTTP, Admission: s.admission,
 		AuthorizeSocketUser: c.AuthorizeSocketUser, CertificateRevoked: c.CertificateRevoked, AdmitOutside: c.AdmitOutside,
-		Refusal: s.replica.standing.refusal, AwaitRefusal: s.replica.standing.awaitRefusal, LoopbackUser: c.LoopbackUser,
+		Refusal: s.replica.standing.refusal, AwaitRefusal: s.replica.standing.awaitRefusal,
+		LoopbackUser:        c.LoopbackUser,
 		OnRefusedConnection: c.OnRefusedConnection, Logger: c.Logger, Registerer: c.Registerer,
 	})
 	return s, nil

@@ -145,7 +145,7 @@ var jsonCommands = []struct{ line, stdin, name, pattern string }{
 // TestJSON_EveryCommand runs them itself, or the tests below ctl and
 // packaging/lab do.
 var testedSeparately = map[string]bool{"join": true, "member promote": true, "recover": true, "ca key seal": true, "cert secret": true,
-	"member leave": true, "agent list": true, "agent remove": true}
+	"member leave": true, "agent add": true, "agent list": true, "agent remove": true}
 
 // stableMember returns the flags of a member that stays leader on a busy machine.
 func stableMember(name string) []string {

@@ -153,9 +153,10 @@ certificate. Serves only /health, /livez, /readyz, /metrics and the gRPC health 
 address: everybody who can connect reads them, and nothing is encrypted.`,
 	"metrics-users": `The users are those who send a request first after the start; all later ones share the label "(other)".
 Everybody who can read the metrics sees their names, also on listen-metrics, which has no authentication.`,
-	"listen-agent": `For example "web@127.0.0.1:2379". An agent must have logged in as that user (cleatctl login --agent). A
-member listens there only while one of its rules names that user (cleatctl agent add), and cleatctl status says if it does not.
-If the client listener has the address too, it serves both. Prefer the Unix socket, which tells cleatd who is calling.`,
+	"listen-agent": `For example "web@127.0.0.1:2379". An agent must have logged in as that user
+(cleatctl login --agent). A member listens there only while one of its rules names that user (cleatctl agent add), and
+cleatctl status says if it does not. If the client listener has the address too, it serves both. Prefer the Unix
+socket, which identifies each caller.`,
 	"acme-names": `For example ["*.example.internal", "10.0.0.0/8"]; as a flag or variable, separate the names with commas. Anyone who
 controls port 80 of a matching name can get a server certificate for it, which gives no access to the cluster. Names and addresses
 of members are always refused. Use the same value on all members: each applies its own.`,
