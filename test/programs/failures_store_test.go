@@ -253,7 +253,7 @@ var transactionsMetric = regexp.MustCompile(`(?m)^grpc_server_started_total\{grp
 
 func (s *store) transactions(t *testing.T, m *member) int {
 	t.Helper()
-	match := transactionsMetric.FindSubmatch(s.metrics(t, m))
+	match := transactionsMetric.FindSubmatch(m.metrics(t, s.tls))
 	if match == nil { // the series may begin with the first transaction
 		return 0
 	}
@@ -261,9 +261,9 @@ func (s *store) transactions(t *testing.T, m *member) int {
 	return n
 }
 
-func (s *store) metrics(t *testing.T, m *member) []byte {
+func (m *member) metrics(t *testing.T, as *tls.Config) []byte {
 	t.Helper()
-	client := &http.Client{Transport: &http.Transport{TLSClientConfig: s.tls.Clone()}, Timeout: testprocess.Timeout}
+	client := &http.Client{Transport: &http.Transport{TLSClientConfig: as.Clone()}, Timeout: testprocess.Timeout}
 	defer client.CloseIdleConnections()
 	response, err := client.Get("https://" + m.address() + "/metrics")
 	if err != nil {

@@ -7,6 +7,7 @@ package programs
 import (
 	"context"
 	"crypto/rand"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"maps"
@@ -63,6 +64,7 @@ const (
 // so that it can address each member, and leak without a goroutine for each watcher.
 type noisyUser struct {
 	store *store
+	tls   *tls.Config // with its certificate
 	// It has three connections to each member. The writes share one, on which they wait for the
 	// rate in the order of their arrival.
 	writes, lists, watches []*grpc.ClientConn
@@ -74,8 +76,8 @@ type noisyUser struct {
 // newNoisyUser connects, and writes the keys of its list.
 func newNoisyUser(t *testing.T, s *store) *noisyUser {
 	t.Helper()
-	n := &noisyUser{store: s, requests: map[string]tally{}}
-	identity := grpc.WithTransportCredentials(credentials.NewTLS(s.issue("noisy").TLS(t)))
+	n := &noisyUser{store: s, tls: s.issue("noisy").TLS(t), requests: map[string]tally{}}
+	identity := grpc.WithTransportCredentials(credentials.NewTLS(n.tls))
 	for _, m := range s.members {
 		for _, conns := range []*[]*grpc.ClientConn{&n.writes, &n.lists, &n.watches} {
 			conn, err := grpc.NewClient(m.address(), identity)
@@ -165,7 +167,7 @@ func (n *noisyUser) awaitLimits(t *testing.T) time.Duration {
 		return func() bool { return strings.Contains(n.count(what).details(), with) }
 	}
 	pending := map[string]func() bool{
-		"rate":              func() bool { return rateReached.Match(n.store.metrics(t, n.store.members[0])) },
+		"rate":              func() bool { return rateReached.Match(n.store.members[0].metrics(t, n.tls)) },
 		"quota":             refused(rewriting, rpctypes.ErrNoSpace.Error()),
 		"share of leases":   refused(leakingLeases, `user "noisy" has used up its share`),
 		"share of watchers": refused(leakingWatchers, admission.ErrTooManyOpen.Error()),

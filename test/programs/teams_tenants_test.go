@@ -63,28 +63,34 @@ func startControlPlane(t *testing.T, s *store, team, port string) tenant {
 		"--endpoint-reconciler-type=lease", // the default, which writes keys of its own
 		"--lease-reuse-duration-seconds=1", // so that Events need new leases all the time
 	)
-	t.Cleanup(func() { // kube-apiserver only logs what its background tasks are denied
+	t.Cleanup(func() { // kube-apiserver only logs these, and hides them from its clients
 		if strings.Contains(c.process.String(), "permission denied") {
 			t.Errorf("%s needs more than its prefix", c.title)
 		}
+		if s.cleatd != nil && strings.Contains(c.process.String(), "watch chan error") {
+			t.Errorf("cleat has canceled a watcher of %s", c.title)
+		}
 	})
-	events, err := c.Watch(t.Context(), configMaps)
-	if err != nil {
-		t.Fatal(err)
-	}
 	var watching sync.WaitGroup
 	t.Cleanup(watching.Wait)
 	watching.Go(func() {
-		defer events.Close()
-		if err := c.deliver(json.NewDecoder(events)); t.Context().Err() == nil {
-			t.Logf("%s has closed the watch, so all later events will be missing: %v", c.title, err)
+		// kube-apiserver closes the watch of a client that falls behind for a moment. The next
+		// watch begins with the ConfigMaps that exist, which include the awaited ones.
+		for err := c.watch(t.Context()); t.Context().Err() == nil; err = c.watch(t.Context()) {
+			t.Logf("watching %s again: %v", c.title, err)
+			<-time.After(roundInterval)
 		}
 	})
 	return c.round
 }
 
-func (c *controlPlane) deliver(events *json.Decoder) error {
-	for {
+func (c *controlPlane) watch(ctx context.Context) error {
+	stream, err := c.Watch(ctx, configMaps)
+	if err != nil {
+		return err
+	}
+	defer stream.Close()
+	for events := json.NewDecoder(stream); ; {
 		var event struct {
 			Object struct{ Metadata struct{ Name string } }
 		}
