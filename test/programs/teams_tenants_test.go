@@ -154,7 +154,9 @@ func startLockHolder(t *testing.T, s *store) tenant {
 
 func (l *lockHolder) round(ctx context.Context, r *recording) {
 	r.time(ctx, "lock holder", "write under its lock", l.writeUnderLock)
-	r.time(ctx, "lock holder", "new session, lock, watch and release", l.takeAnother)
+	began := time.Now()
+	err := l.takeAnother(ctx)
+	r.add("lock holder", "new session, lock, watch and release", time.Since(began), err)
 }
 
 func (l *lockHolder) writeUnderLock(ctx context.Context) error {
@@ -166,22 +168,34 @@ func (l *lockHolder) writeUnderLock(ctx context.Context) error {
 }
 
 // takeAnother needs a new lease, and a new watcher, which sees the release as a waiting contender would.
+// Each step has the timeout of a request.
 func (l *lockHolder) takeAnother(ctx context.Context) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	timeout := time.AfterFunc(requestTimeout, cancel)
+	defer timeout.Stop()
 	session, err := concurrency.NewSession(l.client, concurrency.WithTTL(sessionSeconds), concurrency.WithContext(ctx))
 	if err != nil {
 		return fmt.Errorf("new session: %w", err)
 	}
 	defer session.Orphan()
 	lock := concurrency.NewMutex(session, "/locks/"+rand.Text())
+	timeout.Reset(requestTimeout)
 	if err := lock.Lock(ctx); err != nil {
 		return fmt.Errorf("lock: %w", err)
 	}
+	timeout.Reset(requestTimeout)
 	released := l.client.Watch(ctx, lock.Key(), clientv3.WithRev(lock.Header().Revision+1))
 	if err := lock.Unlock(ctx); err != nil {
 		return fmt.Errorf("unlock: %w", err)
 	}
+	timeout.Reset(requestTimeout)
 	if response := <-released; len(response.Events) == 0 {
 		return fmt.Errorf("the watcher has no event: %v", errors.Join(response.Err(), ctx.Err()))
 	}
-	return session.Close()
+	timeout.Reset(requestTimeout)
+	if err := session.Close(); err != nil {
+		return fmt.Errorf("close the session: %w", err)
+	}
+	return nil
 }
