@@ -40,9 +40,9 @@ const (
 
 const (
 	listedKeys, listedValueBytes = 1000, 100_000
+	pageKeys                     = 200
 	floodedValueBytes            = 1000
-	// One such put for each retryDelay exceeds the rate, even if the machine is too slow for the others to do so.
-	rewrittenValueBytes = 1 << 20
+	rewrittenValueBytes          = 1 << 20
 	// Long keys fill a member's memory with fewer watchers.
 	watchedKeyBytes = 8000
 
@@ -205,13 +205,20 @@ func put(ctx context.Context, conn *grpc.ClientConn, key string, valueBytes int)
 	return err
 }
 
+// list reads in pages, because a member that is full of watchers and leases refuses one response of 100 MB.
 func list(ctx context.Context, conn *grpc.ClientConn) error {
-	all := &pb.RangeRequest{Key: []byte("/noisy/list/"), RangeEnd: []byte("/noisy/list0")}
-	response, err := pb.NewKVClient(conn).Range(ctx, all, grpc.MaxCallRecvMsgSize(math.MaxInt32))
-	if err == nil && len(response.Kvs) != listedKeys {
-		return fmt.Errorf("the list has %d keys", len(response.Kvs))
+	page := &pb.RangeRequest{Key: []byte("/noisy/list/"), RangeEnd: []byte("/noisy/list0"), Limit: pageKeys}
+	for range listedKeys / pageKeys {
+		response, err := pb.NewKVClient(conn).Range(ctx, page, grpc.MaxCallRecvMsgSize(math.MaxInt32))
+		if err != nil {
+			return err
+		}
+		if len(response.Kvs) != pageKeys {
+			return fmt.Errorf("a page has %d keys", len(response.Kvs))
+		}
+		page.Key = append(response.Kvs[pageKeys-1].Key, 0)
 	}
-	return err
+	return nil
 }
 
 // watcherLeak is one watch stream, and a new one if the member closes that.

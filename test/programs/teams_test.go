@@ -25,15 +25,15 @@ var phase = flag.Duration("phase", 30*time.Second,
 // Each team is a user and a role of that name, which may read and write the prefix /NAME/.
 var teams = []string{"east", "west", "locks", "noisy"}
 
-// limits follow the noisy user's role in the access file. Its rate of writes is high because lease
-// grants count, of which it needs some hundred thousand.
-const limits = `    rate: {writes: 3000, bytes: 5MB}
+// limits follow the noisy user's role in the access file. Two cores must be able to exceed its
+// rate. Lease grants count for it, so the leak takes about four minutes.
+const limits = `    rate: {writes: 500, bytes: 5MB}
 quotas:
   /noisy/: 400MB
 `
 
-// memoryBytes is about the least with which a member that is full of watchers and leases still
-// serves the noisy user's list. More would only make the leaks take longer.
+// memoryBytes lets a member that is full of watchers and leases still serve the pages of the
+// noisy user's list. More would only make the leaks take longer.
 const memoryBytes = 800 << 20
 
 // Two kube-apiservers and a lock holder work first alone, and then beside a noisy user. The table that
