@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"io"
 	"math/rand/v2"
 	"sync"
 	"time"
@@ -229,71 +228,6 @@ func (s *leaseServer) leaseLeases(ctx context.Context, c call, _ *pb.LeaseLeases
 		}
 		return response, nil
 	})
-}
-
-// leaseKeepAlive serves the stream in a goroutine of its own: when the server
-// stops, only the handler's return wakes a blocked receive. The goroutine
-// exits soon after the handler, and Stop waits for it.
-func (s *leaseServer) leaseKeepAlive(stream *rpcStream) error {
-	ended := make(chan error, 1)
-	s.group.Go(func() { ended <- s.keepAlive(stream) })
-	select {
-	case err := <-ended:
-		return err
-	case <-stream.ctx.Done():
-		return context.Cause(stream.ctx)
-	}
-}
-
-func (s *leaseServer) keepAlive(stream *rpcStream) error {
-	var r pb.LeaseKeepAliveRequest
-	for {
-		if err := stream.receive(&r); err != nil {
-			if errors.Is(err, io.EOF) {
-				return nil
-			}
-			return stream.countFailure("receive", "lease-keepalive", err)
-		}
-		if err := s.mayRenew(stream, r.ID); err != nil {
-			return err
-		}
-		// The header is read before the renewal, so that its revision is never
-		// one at which the lease had already expired.
-		response := &pb.LeaseKeepAliveResponse{Header: s.encode.Header(s.revision()), ID: r.ID}
-		now := time.Now()
-		ttl, err := s.forwarder.askKeeper(s.deadlines.context(stream.ctx, now), forwardRenew, r.ID)
-		switch {
-		case errors.Is(err, lease.ErrNotFound):
-			ttl = 0
-		case err != nil:
-			return s.deadlines.leaderWaitError(stream.ctx, err)
-		default:
-			s.owners.NoteRenewal(r.ID, stream.client(), now)
-		}
-		response.TTL = ttl
-		if err := stream.send(response); err != nil {
-			return stream.countFailure("send", "lease-keepalive", err)
-		}
-	}
-}
-
-// mayRenew checks permissions on each renewal, since they may change while the
-// stream is open. The administrator needs none, but waits for the replay too, because
-// the response has this member's revision.
-func (s *leaseServer) mayRenew(stream *rpcStream, lease int64) error {
-	if s.replaying() {
-		if err := s.sync(stream.ctx, time.Now()); err != nil {
-			return err
-		}
-	}
-	if err := s.checkMigrated(stream.ctx, time.Now()); err != nil { // no leader keeps the leases then
-		return err
-	}
-	id, err := stream.identity(stream.ctx)
-	if err != nil {
-		return err
-	}
-	return s.machine.MayRenew(id, lease)
 }
 
 // listedLeaseBytes is the memory that sorting and encoding a list takes for each lease.
