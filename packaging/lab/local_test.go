@@ -44,13 +44,12 @@ func TestDynamicUser_ReadsItsKeysOnAMemberAndOnAnAgent(t *testing.T) {
 		}
 		return nil
 	})
-	for m, admit := range map[*machine]string{
-		one: "cleatctl agent add --for @shop-keys app", web: login + " --agent --for @shop-keys",
-	} {
+	admit := map[*machine]string{one: "cleatctl agent add --for @shop-keys app", web: login + " --agent --for @shop-keys"}
+	for _, m := range []*machine{web, one} { // after the member's reboot, the agent would report that it reconnects
 		m.sh("groupadd --system shop-keys; mkdir /etc/systemd/system/shop.service.d")
 		m.writeFile("/etc/systemd/system/shop.service", dynamicUnit)
 		m.writeFile("/etc/systemd/system/shop.service.d/cleat.conf", documented(t, "operate/agent.md", "DynamicUser=yes"))
-		m.sh(admit)
+		m.sh(admit[m])
 		m.run("systemctl", "enable", "--now", "shop")
 		m.wantDynamicRead("after its rule")
 		without := m.exec("systemd-run", "--wait", "--pipe", "-p", "DynamicUser=yes", "cleatctl", "get", "/app/port")
