@@ -162,13 +162,11 @@ func (f *Follower) readLeases(ctx context.Context, ids []int64) (found []*admin.
 	read := make([]*admin.SourceLease, len(ids))
 	requests, ctx := errgroup.WithContext(ctx)
 	requests.SetLimit(maxLeaseRequests)
-	var limits *admin.SourceLimitsResponse
-	if len(ids) > 0 {
-		requests.Go(func() (err error) {
-			limits, err = f.sourceLimits(ctx, ids)
-			return err
-		})
-	}
+	var owners [][]byte
+	requests.Go(func() (err error) {
+		owners, err = f.sourceOwners(ctx, ids)
+		return err
+	})
 	for i, id := range ids {
 		requests.Go(func() error {
 			r, err := f.source.TimeToLive(ctx, clientv3.LeaseID(id))
@@ -189,8 +187,8 @@ func (f *Follower) readLeases(ctx context.Context, ids []int64) (found []*admin.
 			gone = append(gone, ids[i])
 			continue
 		}
-		if i < len(limits.GetOwners()) {
-			l.Owner = limits.Owners[i]
+		if i < len(owners) {
+			l.Owner = owners[i]
 		}
 		found = append(found, l)
 	}

@@ -5,6 +5,7 @@ package follow
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -56,4 +57,20 @@ func (f *Follower) sourceLimits(ctx context.Context, leases []int64) (*admin.Sou
 		return nil, fmt.Errorf("ask the source for its limits and the owners of its leases: %w", err)
 	}
 	return there, nil
+}
+
+// maxOwnersAsked keeps a request within the 1,024 numbers that a member accepts in a list. It
+// counts each byte of a packed list, and an ID takes up to ten.
+const maxOwnersAsked = 100
+
+// sourceOwners returns the owner of each lease, or none if the source stores no owners.
+func (f *Follower) sourceOwners(ctx context.Context, leases []int64) (owners [][]byte, _ error) {
+	for part := range slices.Chunk(leases, maxOwnersAsked) {
+		there, err := f.sourceLimits(ctx, part)
+		if len(there.GetOwners()) != len(part) {
+			return nil, err
+		}
+		owners = append(owners, there.Owners...)
+	}
+	return owners, nil
 }

@@ -111,7 +111,7 @@ var jsonCommands = []struct{ line, stdin, name, pattern string }{
 	{line: "auth disable"},
 	{line: "access export --out={dir}/access.yaml"},
 	{line: "access apply -", stdin: "quotas: {/json/: 1GB}"},
-	{line: "access diff {dir}/access.yaml"},
+	{line: "access diff -", stdin: "quotas: {/json/: 2GB}"},
 	{line: "invite", name: "token", pattern: `"id":"([0-9a-f]+)"`},
 	{line: "token list"},
 	{line: "token revoke {token}"},
@@ -335,7 +335,7 @@ func commandName(line string) string {
 			return strings.Join(words[:3], " ")
 		}
 		return words[0] + " " + words[1]
-	case "lease", "endpoint", "member", "snapshot", "role", "user", "auth", "token", "cert", "context", "alarm", "backup", "check", "downgrade":
+	case "access", "lease", "endpoint", "member", "snapshot", "role", "user", "auth", "token", "cert", "context", "alarm", "backup", "check", "downgrade":
 		return words[0] + " " + words[1]
 	}
 	return words[0]

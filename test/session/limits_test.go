@@ -183,10 +183,10 @@ func TestLimits_ShowATenantOnlyItsNamespace(t *testing.T) {
 	}
 	m, agent := startWithCA(t), startWaiting(t, "--data-dir="+dir+"/agent", "--socket="+dir+"/s")
 	agent.must(t, m.createToken(t, "--client bob")+" --agent")
-	agent.must(t, m.createToken(t, "--client alice")+" --agent --for 61234 --namespace /shop/cart/")
+	agent.must(t, m.createToken(t, "--client alice")+" --agent --for 60234 --namespace /shop/cart/")
 	tenant := func(line string) string {
 		command := exec.Command(program(t, cleatctl), append(strings.Fields(line), "--socket="+dir+"/s")...)
-		command.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 61234, Gid: 61234}}
+		command.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 60234, Gid: 60234}}
 		out, err := command.CombinedOutput()
 		return fmt.Sprintln(string(out), err)
 	}
