@@ -23,7 +23,7 @@ import (
 	"github.com/cleatd/cleat/internal/health"
 )
 
-// This file decides who sees the use of which limit. A team sees only its own, on every path:
+// This file filters the reports of limits by caller. At the client port, a team sees only its own:
 //
 //	                            ┌─► Status at the socket and for members; listen-metrics
 //	Limits ── ReportedLimits ───┤

@@ -248,6 +248,10 @@ func readAccess(s *connect.Session) (*admin.ReadAccessResponse, error) {
 	return admin.NewAccessClient(s.ActiveConnection()).ReadAccess(ctx, new(admin.ReadAccessRequest))
 }
 
+// leastMessageLimit is a size that gRPC accepts at every member. It refuses a smaller request with
+// ResourceExhausted only because the member is busy.
+const leastMessageLimit = 512 << 10
+
 func sendPlan(s *connect.Session, r *admin.ApplyAccessRequest) (revision uint64, _ error) {
 	ctx, cancel := connect.WithTimeout(s.CLI.Context, s.CLI)
 	defer cancel()
@@ -256,7 +260,7 @@ func sendPlan(s *connect.Session, r *admin.ApplyAccessRequest) (revision uint64,
 	case err == nil:
 		return response.GetAuthRevision(), nil
 	case errors.Is(cmdline.EtcdError(err), rpctypes.ErrRequestTooLarge),
-		code == codes.ResourceExhausted && strings.Contains(err.Error(), "larger than max"): // gRPC's own limit
+		code == codes.ResourceExhausted && proto.Size(r) > leastMessageLimit:
 		return 0, cmdline.Explained(fmt.Errorf("nothing was changed: the change is one request of %s: %w: "+
 			"apply it in parts, or raise max-request-bytes on all members",
 			terminal.FormatBytes(int64(proto.Size(r))), err))
