@@ -69,13 +69,15 @@ func exitCode(stderr io.Writer, err error) int {
 
 // App returns the command line with all commands.
 func (b Build) App() *cli.App {
-	return &cli.App{
-		Name: "cleatd", Usage: "run a member of a cleat cluster",
+	app := &cli.App{
+		Name: "cleatd", Usage: "Run a member of a cleat cluster",
 		Version:         buildinfo.Describe(b.Version, b.Commit),
 		HideHelpCommand: true, ArgsUsage: " ", Flags: runFlags(), Before: disableCoreDumps, Action: b.run,
 		Commands:     []*cli.Command{checkCommand(), reloadCommand(), b.recoverCommand(), b.restoreCommand(), b.joinCommand(), salvageCommand()},
 		OnUsageError: usageError,
 	}
+	addHelp(app)
+	return app
 }
 
 // commandFirst moves flags that stand before a command behind it, because the library

@@ -23,7 +23,7 @@ const jsonFlag = "json"
 func checkCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "check",
-		Usage:     "check a configuration and list all problems",
+		Usage:     "Check a configuration and list all problems",
 		ArgsUsage: " ",
 		Description: `Reads the configuration files, variables and flags as cleatd does, and prints one
 line for each problem, with its source and what to write instead. The exit code
@@ -38,9 +38,9 @@ listen; cleatctl doctor checks the ports.
 
 Example:
   sudo cleatd check --config /etc/cleat/cleatd.toml`,
-		Flags: withSettings(nil,
+		Flags: withSettings(
 			&cli.BoolFlag{Name: initFlag, Hidden: true}, // so that it takes the command line of a start
-			&cli.BoolFlag{Name: jsonFlag, DisableDefaultText: true, Usage: "print the resulting settings as a JSON object"},
+			&cli.BoolFlag{Name: jsonFlag, DisableDefaultText: true, Usage: "Print the resulting settings as a JSON object"},
 		),
 		OnUsageError: usageError,
 		Action:       check,

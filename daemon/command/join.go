@@ -26,7 +26,7 @@ const noWaitFlag = "no-wait"
 func (b Build) joinCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "join",
-		Usage:     "replace a stopped member by a new member of a cluster",
+		Usage:     "Replace a stopped member by a new member of a cluster",
 		ArgsUsage: "HOST[:2380]",
 		Description: `Does what cleatctl join does, with the same arguments, while cleatd is stopped. It
 also works if the member cannot start, because it is corrupt, outdated, diverged or
@@ -42,10 +42,10 @@ command changes nothing and prints how to remove it.
 Example:
   sudo systemctl stop cleatd.service 'cleatd*.socket'
   sudo cleatd join --token cleat1.SaZ….4Kc… 10.0.0.1:2380`,
-		Flags: withSettings([]string{"token-file", "advertise"},
-			&cli.StringFlag{Name: "token", Usage: "join with this `TOKEN`; other users of this machine can see it while the command runs"},
-			&cli.BoolFlag{Name: discardFlag, DisableDefaultText: true, Usage: "move the old member's data to kept/ without asking"},
-			&cli.BoolFlag{Name: yesFlag, DisableDefaultText: true, Usage: "the same as --" + discardFlag},
+		Flags: withSettings(
+			&cli.StringFlag{Name: "token", Usage: "Join with this `TOKEN`; other users of this machine can see it while the command runs"},
+			&cli.BoolFlag{Name: discardFlag, DisableDefaultText: true, Usage: "Move the old member's data to kept/ without asking"},
+			&cli.BoolFlag{Name: yesFlag, DisableDefaultText: true, Usage: "The same as --" + discardFlag},
 			&cli.BoolFlag{Name: noWaitFlag, Hidden: true}, // as in cleatctl; this command never waits
 		),
 		OnUsageError: usageError,

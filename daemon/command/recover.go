@@ -29,7 +29,7 @@ const (
 func (b Build) recoverCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "recover",
-		Usage:     "turn a stopped member into a new cluster after the majority is permanently lost",
+		Usage:     "Turn a stopped member into a new cluster after the majority is permanently lost",
 		ArgsUsage: " ",
 		Description: `A cluster that has permanently lost its majority accepts no writes any more. This
 command turns one of the remaining members, which must be stopped, into the only
@@ -54,12 +54,12 @@ While cleatd runs, use cleatctl recover instead.
 Example:
   sudo systemctl stop cleatd.service 'cleatd*.socket'
   sudo cleatd recover --force-new-cluster`,
-		Flags: withSettings(nil,
-			&cli.BoolFlag{Name: forceFlag, Usage: "confirm that writes may be lost"},
+		Flags: withSettings(
+			&cli.BoolFlag{Name: forceFlag, DisableDefaultText: true, Usage: "Confirm that writes may be lost"},
 			&cli.BoolFlag{
 				Name:               ignoreBackupFlag,
 				DisableDefaultText: true,
-				Usage:              "recover even if a backup has changes that this member lacks",
+				Usage:              "Recover even if a backup has changes that this member lacks",
 			},
 		),
 		OnUsageError: usageError,

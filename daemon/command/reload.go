@@ -29,7 +29,7 @@ const reloadTimeout = time.Minute
 func reloadCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "reload",
-		Usage:     "reload the configuration and the certificate of the running member",
+		Usage:     "Reload the configuration and the certificate of the running member",
 		ArgsUsage: " ",
 		Description: `The member reads the configuration file, variables and flags with which it was
 started, and its certificate. The command waits for the result and prints the

@@ -55,7 +55,7 @@ const (
 func (b Build) restoreCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "restore",
-		Usage:     "restore a backup into a new cluster",
+		Usage:     "Restore a backup into a new cluster",
 		ArgsUsage: "FILE|DIRECTORY|s3://BUCKET/PREFIX|-",
 		Description: `Restores a continuous backup, or a snapshot of cleat or of etcd 3.4 to 3.7. With -,
 it reads a snapshot from standard input. The new cluster has a new ID and one member;
@@ -88,19 +88,19 @@ Examples:
   sudo cleatd restore backup.db
   sudo cleatd restore s3://backups/cleat --identity identity.txt --cluster-key cluster-key.age
   cleatd restore /mnt/backups --at 'yesterday 14:00' --output yesterday.db`,
-		Flags: withSettings(nil,
-			&cli.StringFlag{Name: atFlag, Usage: "restore the keys as they were at `TIME|REVISION`, such as '10 minutes ago' or 14:00", Action: refuseEmpty(atFlag)},
-			&cli.StringFlag{Name: identityFlag, Usage: "decrypt the backup with the age identity in `FILE` (- for standard input)", Action: refuseEmpty(identityFlag)},
-			&cli.StringFlag{Name: outputFlag, Usage: "write an etcd snapshot to the new `FILE` instead of creating a member", Action: refuseEmpty(outputFlag)},
-			&cli.Int64Flag{Name: bumpFlag, DefaultText: "far above all earlier revisions", Usage: "raise the revision of the snapshot by `N`; 0 keeps it"},
-			&cli.StringFlag{Name: clusterKeyFlag, Usage: "keep the CA of the snapshot, which the cluster key in `FILE` decrypts", Action: refuseEmpty(clusterKeyFlag)},
-			&cli.StringFlag{Name: passphraseFlag, Usage: "read the passphrase of the cluster key from the first line of `FILE`", Action: refuseEmpty(passphraseFlag)},
-			&cli.BoolFlag{Name: compactFlag, DisableDefaultText: true, Usage: "mark earlier revisions as compacted (requires --" + bumpFlag + ")"},
-			&cli.BoolFlag{Name: discardFlag, DisableDefaultText: true, Usage: "move the old member's data to kept/ without asking"},
-			&cli.BoolFlag{Name: yesFlag, DisableDefaultText: true, Usage: "the same as --" + discardFlag},
-			&cli.BoolFlag{Name: jsonFlag, DisableDefaultText: true, Usage: "print the result as JSON"},
+		Flags: withSettings(
+			&cli.StringFlag{Name: atFlag, Usage: "Restore the keys as they were at `TIME|REVISION`, such as '10 minutes ago' or 14:00", Action: refuseEmpty(atFlag)},
+			&cli.StringFlag{Name: identityFlag, Usage: "Decrypt the backup with the age identity in `FILE` (- for standard input)", Action: refuseEmpty(identityFlag)},
+			&cli.StringFlag{Name: outputFlag, Usage: "Write an etcd snapshot to the new `FILE` instead of creating a member", Action: refuseEmpty(outputFlag)},
+			&cli.Int64Flag{Name: bumpFlag, DefaultText: "far above all earlier revisions", Usage: "Raise the revision of the snapshot by `N`; 0 keeps it"},
+			&cli.StringFlag{Name: clusterKeyFlag, Usage: "Keep the CA of the snapshot, which the cluster key in `FILE` decrypts", Action: refuseEmpty(clusterKeyFlag)},
+			&cli.StringFlag{Name: passphraseFlag, Usage: "Read the passphrase of the cluster key from the first line of `FILE`", Action: refuseEmpty(passphraseFlag)},
+			&cli.BoolFlag{Name: compactFlag, DisableDefaultText: true, Usage: "Mark earlier revisions as compacted (requires --" + bumpFlag + ")"},
+			&cli.BoolFlag{Name: discardFlag, DisableDefaultText: true, Usage: "Move the old member's data to kept/ without asking"},
+			&cli.BoolFlag{Name: yesFlag, DisableDefaultText: true, Usage: "The same as --" + discardFlag},
+			&cli.BoolFlag{Name: jsonFlag, DisableDefaultText: true, Usage: "Print the result as JSON"},
 			&cli.IntFlag{Name: progressFlag, Hidden: true}, // for cleatctl, which shows the progress
-			&cli.BoolFlag{Name: skipHashFlag, DisableDefaultText: true, Usage: "accept a file without a checksum, such as a copy of member/snap/db of a stopped etcd"},
+			&cli.BoolFlag{Name: skipHashFlag, DisableDefaultText: true, Usage: "Accept a file without a checksum, such as a copy of member/snap/db of a stopped etcd"},
 		),
 		OnUsageError: usageError,
 		Action:       b.restore,

@@ -26,7 +26,7 @@ import (
 func flags() []cli.Flag {
 	list := []cli.Flag{configFlag()}
 	for _, s := range settings.All() {
-		list = append(list, &cli.StringFlag{Name: s.Name, Usage: s.Usage + " [" + s.TakesEffect.String() + "]"})
+		list = append(list, &cli.StringFlag{Name: s.Name, Usage: s.Usage, Category: settingCategory})
 	}
 	return list
 }
@@ -38,8 +38,7 @@ const initFlag = "init-if-empty"
 func runFlags() []cli.Flag {
 	return slices.Insert(flags(), 1, cli.Flag(&cli.BoolFlag{
 		Name: initFlag, DisableDefaultText: true,
-		Usage: "for throwaway data: create a cluster if the data directory is empty, as cleatctl init does, " +
-			"unless the settings have a token to join another machine [$" + settings.InitVariable + "]",
+		Usage: "Create a cluster for throwaway data, unless there is one or a token to join one [$" + settings.InitVariable + "]",
 	}))
 }
 
@@ -56,22 +55,11 @@ func initIfEmpty(c *cli.Context) (bool, error) {
 	return on, nil
 }
 
-// withSettings returns the flags of a command in the order of its help: its own, the settings
-// in leading, and the others.
-func withSettings(leading []string, own ...cli.Flag) []cli.Flag {
-	var others []cli.Flag
-	for _, f := range flags() {
-		if slices.Contains(leading, f.Names()[0]) {
-			own = append(own, f)
-		} else {
-			others = append(others, f)
-		}
-	}
-	return append(own, others...)
-}
+// withSettings returns a command's own flags, followed by those of the settings.
+func withSettings(own ...cli.Flag) []cli.Flag { return append(own, flags()...) }
 
 func configFlag() cli.Flag {
-	return &cli.StringFlag{Name: "config", EnvVars: []string{"CLEATD_CONFIG"}, Usage: "read settings from `FILE` (TOML)", Action: refuseEmpty("config")}
+	return &cli.StringFlag{Name: "config", EnvVars: []string{"CLEATD_CONFIG"}, Usage: "Read settings from `FILE` (TOML)", Action: refuseEmpty("config")}
 }
 
 // refuseEmpty refuses an empty value, which is usually an unset variable in a script.

@@ -14,7 +14,7 @@ import (
 func salvageCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "salvage",
-		Usage:     "save what is readable in a data directory as a snapshot",
+		Usage:     "Save what is readable in a data directory as a snapshot",
 		ArgsUsage: "DIRECTORY FILE",
 		Description: `Reads the data directory of a stopped member, or a directory below its kept/, and
 writes a snapshot for cleatd restore. The directory may be corrupt, and is never

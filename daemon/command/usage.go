@@ -24,8 +24,8 @@ func usageError(c *cli.Context, err error, _ bool) error {
 	if current := settings.NewName(name); current != "" {
 		return settings.Refusef("the flag --%s was renamed; use --%s", name, current)
 	}
-	isSetting := slices.ContainsFunc(settings.All(), func(s settings.Setting) bool { return s.Name == name })
-	if advice := settings.EtcdFlagAdvice(name); advice != "" && !isSetting {
+	isOurs := slices.ContainsFunc(settings.All(), func(s settings.Setting) bool { return s.Name == name })
+	if advice := settings.EtcdFlagAdvice(name); advice != "" && !isOurs {
 		return fmt.Errorf("%w: --%s is a flag of etcd; %s (docs/reference/etcd-settings.md lists all)", daemon.ErrConfig, name, advice)
 	}
 	var names []string

@@ -4,6 +4,8 @@ package command
 
 import (
 	"fmt"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -33,6 +35,26 @@ func TestHelp_ListsTheOwnFlagsOfACommandFirst(t *testing.T) {
 	for command, want := range map[string]string{"join": "token", "recover": forceFlag, "restore": atFlag, "check": jsonFlag} {
 		if first := (Build{}).App().Command(command).VisibleFlags()[0].Names()[0]; first != want {
 			t.Errorf("the flags of %s begin with --%s", command, first)
+		}
+	}
+}
+
+func TestHelp_HasTheLayoutOfCleatctl(t *testing.T) {
+	for _, command := range []string{"", "check", "reload", "recover", "restore", "join", "salvage"} {
+		var help strings.Builder
+		app := Build{}.App()
+		app.Writer = &help
+		if err := app.Run(strings.Fields("cleatd " + command + " --help")); err != nil {
+			t.Fatal(err)
+		}
+		layout := regexp.MustCompile(`(?s)^[A-Z][^\n]+\.\n\nUsage:\n  cleatd .*\nExamples?:\n.*\nFlags:\n`)
+		if !layout.MatchString(help.String()) || strings.Contains(help.String(), "--election-timeout") {
+			t.Errorf("cleatd %s --help:\n%s", command, &help)
+		}
+		for _, s := range settings.All() { // errors send the reader here
+			if command == "" && !slices.Contains(strings.Fields(help.String()), s.Name) {
+				t.Errorf("cleatd --help does not list %s", s.Name)
+			}
 		}
 	}
 }

@@ -44,15 +44,15 @@ two minutes it stays down until "systemctl reset-failed cleatd.service cleatd.so
 If an address to listen on, or its DNS name, does not exist yet, the start waits for it.
 
 To join a cluster automatically, put the token into /etc/credstore/cleatd.join-token (mode
-0600), and join = "HOST:2380" into the configuration file. A cluster token, the same on all
-machines, belongs in /etc/credstore/cleatd.cluster-token. With a token of "cleatctl token
+0600), and join = "HOST:2380" into the configuration file. A cluster token, the secret with which
+all machines form and join the cluster unattended, belongs in /etc/credstore/cleatd.cluster-token. With a token of "cleatctl token
 create" in /etc/credstore/cleatd.agent-token, and join = "HOST:2381", the machine becomes an
 agent instead, as with "cleatctl login --agent". A key for JSON Web Tokens belongs
 in /etc/credstore/cleatd.jwt-key, which the service reads as
 /run/credentials/cleatd.service/jwt-key. The keys for backups in an S3 bucket belong in
 /etc/credstore/cleatd.s3-keys: see backup-to in cleatd.toml(5).
 
-The cluster key, which decrypts the CA's private keys, is stored in pki/cluster.key. To have
+The cluster key is another secret: it decrypts the CA's private keys, and is stored in pki/cluster.key. To have
 it on disk only encrypted, as a systemd credential, type:
 
   # cleatctl ca key export cluster-key.age
@@ -118,7 +118,7 @@ func daemonCommandPage(above string, c *cli.Command) page {
 }
 
 func daemonCompletion() string {
-	words := []string{"join", "recover", "restore", "salvage", "--config", "--help", "--version"}
+	words := []string{"check", "join", "recover", "reload", "restore", "salvage", "--config", "--help", "--version"}
 	for _, s := range settings.All() {
 		words = append(words, "--"+s.Name)
 	}
