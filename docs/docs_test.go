@@ -27,6 +27,9 @@ var (
 func TestLinks_Resolve(t *testing.T) {
 	count := 0
 	for _, page := range files(t, ".md") {
+		if strings.Contains(prose(t, page), `]\(`) {
+			t.Errorf("%s has a link in plain text, such as a help text, that was escaped", page)
+		}
 		for _, target := range links(t, page) {
 			count++
 			if !resolves(t, target) {

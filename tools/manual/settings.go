@@ -28,8 +28,8 @@ func configFile() string {
 # upgrade of the package never asks about this file.
 #
 # To build a cluster, set advertise to the host name or address under which
-# other machines reach this one. Then "cleatctl invite" prints the command to
-# run on the next machine.
+# other machines reach this one. Run "cleatctl init" on the first machine. Then
+# "cleatctl invite" prints the command to run on the next one.
 `)
 	c := presets()
 	for _, s := range settings.All() {
@@ -163,9 +163,13 @@ of members are always refused. Use the same value on all members: each applies i
 	"acme-allow": `For example ["127.0.0.0/8"]. To validate a name, the member fetches a page from it. By default it does not connect to
 such addresses, because an ACME client could then reach services that only listen locally.`,
 	"acme-deny": `For example ["10.9.0.0/16"]. Takes precedence over acme-allow.`,
-	"join": `A member stays in its cluster whatever this setting is. List all members or at least three, or with voters give one DNS
-name that has the addresses of all machines. To join manually, use cleatctl join.`,
-	"cluster-token-file": `Make it with "openssl rand -base64 32". A machine without a cluster asks those in join for theirs; the token proves to
+	"join": `List all members, or at least three. If voters is set, one DNS name with the addresses of all machines will do. With a
+cluster token, the machines also create the cluster if there is none: see cluster-token-file. To join by hand, use cleatctl join instead.
+
+A member stays in its cluster whatever this setting is. It uses the addresses to find members that have moved, and reports
+a fault if another cluster responds there.`,
+	"cluster-token-file": `The cluster token lets a machine become a member. It is not the cluster key, which encrypts the CA's private keys.
+Make it with "openssl rand -base64 32". A machine without a cluster asks those in join for theirs; the token proves to
 each side that the other belongs to it, and is never sent. The first in join founds the cluster when all others, and at least one, have
 responded that they have none and have found no backup. With a DNS name that is the lowest address, once there are as many as voters says.
 A machine that lost its data replaces the member of its name. The file is
@@ -222,7 +226,7 @@ reserve, at most 128 MiB, so that the member can start on a disk that another pr
 	"quota-backend-bytes": `As in etcd, but without a limit by default, because the disk is the only limit. Above the quota all members refuse
 writes until 5 % of it is free again.`,
 	"memory-bytes": `Set it if other programs on the machine need the remaining memory. Under systemd, MemoryMax= or MemoryHigh= in the unit is enough.
-[Memory](memory.md) shows how it is divided.`,
+docs/reference/memory.md shows how it is divided.`,
 	"distributed-tracing-address": `Spans contain no keys, values or users. An http URL, or an address without a scheme, is not encrypted; for an https URL,
 the collector's certificate is verified with the system's certificate authorities.`,
 	"distributed-tracing-sampling-rate": `Requests whose caller traces them are always traced and do not count.`,
