@@ -37,9 +37,10 @@ var seatStates = []string{
 	stateExchanged, stateShed, stateSuccessorFirst, stateExchangeResumed, stateReturns, stateStandbyExpires, stateTurn, stateLongTurn,
 }
 
-// watchSeats shows the rules each change of members that this one makes as the leader.
+// watchSeats shows the rules each change of members that this one makes as the leader. The rules
+// know the requests and the turns of one cluster, so they cannot judge a second site.
 func (m *member) watchSeats(c *raft.Config) {
-	if wrap := c.WrapStores; m.machine.cluster.plan.seats > 0 {
+	if wrap := c.WrapStores; m.machine.cluster.plan.seats > 0 && !m.machine.atSite {
 		c.WrapStores = func(log logstore.Store, stable logstore.StableStore) (logstore.Store, logstore.StableStore) {
 			return wrap(&seatsLog{Store: log, member: m}, stable)
 		}
