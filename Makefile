@@ -197,26 +197,8 @@ compare-teams: setup build peers kube-apiserver ## run two kube-apiservers and a
 	cd test/programs && go test -tags $(TAGS),integration -v -timeout 60m -run '^TestTeams_' -stores $(STORES) $(if $(PHASE),-phase $(PHASE))
 
 .PHONY: long
-long: ARCHES = $(shell go env GOHOSTARCH)
-long: setup build peers node helm image minio fleet life dapr vitess compare-memory compare-failures compare-teams ## long comparisons with etcd, also of memory, failures and a noisy user, fleet events, a cluster's life, long leases, many renewals, a soak test, Kubernetes, Dapr and Vitess on cleat, backups in MinIO
-	@$(GO_TEST) ./test/session -long-leases -all-forms -renewals 100
-	@$(GO_TEST) ./internal/backup/s3 -run Bucket -minio
-	@$(GO_TEST) ./test/session -run Bucket -minio
-	@$(GO_TEST) -v ./test/crash -run Disaster_ -minio -backup-every 10s
-	@$(GO_TEST) ./test/compat -every-listener
-	@$(GO_TEST) ./test/compat -v -run Random -ops 1000000
-	@$(GO_TEST) -v ./daemon/api -run StopsReading -events 1000000
-	@$(GO_TEST) -v ./daemon -run ThousandsOfLeases -leases 100000
-	@$(GO_TEST) -v ./daemon -run 'CertificateRenewal_FailsNoRequest|CARotation_FailsNoConnection' -lives 34 -election-timeout 500ms
-	@$(GO_TEST) -v ./daemon -run Soak_ -soak $(or $(SOAK),40000)
-	@$(GO_TEST) -v ./daemon -run FinishesUnderCompactions -compared-keys 1000000 -compaction-interval 5s
-	@$(GO_TEST) -v ./test/crash -run Join_ -keys 2500000 -value 2048 -election-timeout 500ms
-	@$(GO_TEST) ./raft/internal/storage -run IsRefusedOrWhole -every-bit
-	$(FOREIGN_GO) test -C test/kubernetes -timeout 90m -count 1 -v . -rounds 20
-	$(FOREIGN_GO) test -C test/kubernetes -count 1 ./schema
-	test/kubernetes/storage.sh
-	go build -o .build/tools/ ./tools/bench
-	.build/tools/bench -kubernetes -rounds 1 -out .build/bench/kubernetes
+long: setup build peers ## run the long tests that have not yet passed on this commit, or only PARTS of them; takes hours
+	@bash packaging/dev/long.sh '$(TAGS)' $(PARTS)
 
 .PHONY: bench
 bench: build peers ## measure cleat beside etcd, into docs/bench; BENCH=-h lists the flags
