@@ -36,7 +36,8 @@ import (
 //
 // Older versions write no stamp and do not erase a torn batch, so anything may
 // follow their last batch. There, only a later batch or a single flipped bit proves
-// corruption.
+// corruption, and a bit in the data only if the batch has no sector of zeros. A torn batch
+// looks corrupt if it follows another torn one that was not erased.
 const (
 	segmentHeaderBytes = 32
 	frameHeaderBytes   = 8
