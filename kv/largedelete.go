@@ -19,7 +19,8 @@ import (
 // can delete every key. So once the deletions of a batch reach Options.LargeDeleteBytes
 // together, they are large deletes: lists of keys in an arena, which spills to a file beyond
 // its limit. Commit writes their tombstones straight to tables (see ingest.go). Reads and
-// stored data are the same either way.
+// stored data are the same either way. The event cache cannot keep a list that has spilled, so a
+// history compaction right after such a delete cancels the watchers that have not passed it yet.
 //
 // Keys that the batch puts are never part of a large delete. Their number is limited by the
 // size of the log entries. So each key is in at most one list, and all its pending versions

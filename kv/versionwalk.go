@@ -15,6 +15,7 @@ import (
 // may be shorter by orders of magnitude, and nothing tells which beforehand. So they race:
 // a scan that skips changes lets the walk take some steps, and the first to finish has the result.
 // A read thus costs a small multiple of the cheaper order, and a scan that skips little starts no walk.
+// The walk is bounded, so for a range of more than about 5,000 keys the scan does all the work.
 //
 // Both find the same changes: each history entry has exactly one version, which is written in the
 // same batch, and the compactor deletes neither from the compact revision on.

@@ -183,7 +183,8 @@ func (t *Table) Keys(r Reader, id int64) ([][]byte, error) {
 }
 
 // ScanKeys calls fn for each key of a lease in order, or of all leases for the ID zero,
-// until it returns an error. The key is valid only during the call.
+// until it returns an error. The key is valid only during the call. The scan also skips
+// over the keys that were once attached to the ID, until Pebble has compacted them.
 func ScanKeys(r Reader, id int64, fn func(id int64, key []byte) error) error {
 	within := []byte{kindAttachment}
 	if id != 0 {

@@ -117,7 +117,8 @@ const (
 )
 
 // maxRevisionEvents limits the events of one revision in a [Delivery] of a [Hub.StreamingGroup],
-// which leaves larger revisions in the store.
+// which leaves larger revisions in the store. A smaller one is read whole, however long its keys
+// are, and no memory pool counts that.
 const maxRevisionEvents = 4096
 
 type limits struct {

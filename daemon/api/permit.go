@@ -23,6 +23,9 @@ import (
 // key (see [state.Machine.ObserveRules]). So a holder that reads events, then calls refresh, and
 // still has its permit, has read nothing that was committed after a revocation. No old version of
 // the rules is kept, and a permission that is restored at once is still noticed as lost.
+//
+// Not covered: a checkpoint has only the final rules. A member that installs one keeps the permits
+// of a user that has lost and regained a permission meanwhile.
 
 // permit is the permission of one watcher, or of another long-lived call.
 type permit struct {

@@ -34,7 +34,8 @@ import (
 // refused until an administrator disarms it.
 //
 // A comparison is complete if every member has hashed every slice. Only a
-// complete one counts in the metrics.
+// complete one counts in the metrics. The slices cover the keys, but not users,
+// roles and limits.
 //
 // Package kv computes the hashes, and package raft carries the requests.
 

@@ -46,6 +46,8 @@
 // minimum for nothing. TCP's own round trips do not have that noise. So a transfer is not
 // throttled while they show a short [Path] whose queue is below half of the target. On a short
 // path they show a new queue before TCP has put much into it; on a long one that would be too late.
+// So on a path with a round trip above 10 ms, a CPU that delays probes by hundreds of milliseconds
+// can slow a transfer down to 16 KB a second.
 //
 // A TCP proxy nearby makes any link look like such a path. So once a heartbeat has outlasted the
 // election timeout during an unthrottled transfer, the leader trusts no path until its transfers

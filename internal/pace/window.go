@@ -15,7 +15,8 @@ const (
 	// short burst pass at any rate.
 	maxGrowth = 4
 	// growthNearTarget replaces it for an election timeout after a window has met a queue. A
-	// probe can overtake what waits in the transfer's socket, and then finds the link idle.
+	// probe can overtake what waits in the transfer's socket, and then finds the link idle. The
+	// next window is then too large, which can still cost an election on a slow link.
 	growthNearTarget = 1.25
 	// roundParts is the number of writes over which a large window is spread.
 	roundParts = 8

@@ -25,7 +25,9 @@ import (
 // Two things count for the entry but not against MaxReadCost, because a client
 // cannot avoid them and a command cannot repeat them: the keys that it deletes,
 // and the deleted keys that one of its ranges skips. Keys that were deleted before
-// the compact revision cost nothing, because only some members still have them.
+// the compact revision cost nothing, because only some members still have them. Ranges
+// skip them one by one until the compactor has removed them, so right after a large delete
+// and a compaction, a write with many ranges can delay the others beyond its budget.
 //
 // Members of older formats refused nothing. When their log is replayed, the budget
 // therefore limits only the response: a command that exceeds it is executed, and its

@@ -249,7 +249,8 @@ func (a *applier) takeOver(body []byte) (Reply, error) {
 }
 
 // attachAll attaches every key to the lease that it names, if that exists. Leases are not
-// replayed in order with the keys, so a key may have arrived before its lease.
+// replayed in order with the keys, so a key may have arrived before its lease. The batch holds
+// all such keys, and nothing limits that memory.
 func (a *applier) attachAll() error {
 	t := a.batch.Begin()
 	defer t.End()

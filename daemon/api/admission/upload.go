@@ -22,6 +22,9 @@ import (
 // A connection gets turns only for what its own window lets it send at once, so a slow one cannot
 // take all. Turns reserve no memory, and a request is admitted like any other. So the limit is safe
 // to waive: a turn expires after uploadTurn, and requests skip the queue when too many wait.
+//
+// The price: a slow link keeps its turn until it expires. So a burst of slow uploads delays the large
+// requests of the same user, by uploadTurn for each 24th of the memory that is ahead of them.
 const (
 	streamWindow = 128 << 10
 	uploadTurn   = 2 * time.Second

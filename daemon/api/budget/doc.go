@@ -35,6 +35,21 @@
 // if sessions have shrunk the pool below the claim's size. Only that one claim then exceeds the pool,
 // by at most a sixteenth of the memory, which is less than the other pools leave free. An
 // oversize claim needs idle memory, which may never come, so it is refused after a time.
+// While it is held, the other pools can hardly grow, and may refuse connections, watchers and calls.
+//
+// # What no pool counts
+//
+// Much of this at once can exceed the memory:
+//
+//   - Read buffers, the small responses of writes, and the leases that other members grant count
+//     only once they exist, so a pool can exceed its maximum by them.
+//   - A connection's write buffer counts only during large writes, which are never refused.
+//   - Unsent small responses take up to 24 KiB in a watch stream, and 80 KiB in any other.
+//   - A RangeStream, and a revision at an agent, count with at most a fixed size.
+//   - The store keeps 4 MiB of events for the watchers of ranges, and takes 16 MiB for each HashKV.
+//   - The first snapshot in flight is free, and the others count as those of a store below 32 GiB.
+//
+// # Accounts
 //
 // The invariant: every byte belongs to an [Account], and closing a connection's account
 // returns all its bytes. gRPC does not report the buffers that it drops.

@@ -12,6 +12,7 @@ import (
 // holds nearly all keys. With them, looking up a new key reads no data block.
 // But a file's filter is a single block: if the cache cannot hold all filters,
 // most look-ups would read one from disk, which costs ten times what it saves.
+// Beyond about thirteen million small keys, the first write to a key thus takes longer.
 type BloomFilters struct {
 	maxBytes int64 // the total size of the filters that the block cache may hold
 	keySpace byte  // see Options.KeySpace
