@@ -37,6 +37,14 @@
 // oversize claim needs idle memory, which may never come, so it is refused after a time.
 // While it is held, the other pools can hardly grow, and may refuse connections, watchers and calls.
 //
+// The invariant: every byte belongs to an [Account], and closing a connection's account
+// returns all its bytes. gRPC does not report the buffers that it drops.
+//
+// Neighbours: package admission and the agent's proxy estimate the bytes; a [Call] reserves
+// those of arriving requests.
+//
+// The files inflow_*.go count what gRPC buffers before a handler sees it.
+//
 // # What no pool counts
 //
 // Much of this at once can exceed the memory:
@@ -48,14 +56,4 @@
 //   - A RangeStream, and a revision at an agent, count with at most a fixed size.
 //   - The store keeps 4 MiB of events for the watchers of ranges, and takes 16 MiB for each HashKV.
 //   - The first snapshot in flight is free, and the others count as those of a store below 32 GiB.
-//
-// # Accounts
-//
-// The invariant: every byte belongs to an [Account], and closing a connection's account
-// returns all its bytes. gRPC does not report the buffers that it drops.
-//
-// Neighbours: package admission and the agent's proxy estimate the bytes; a [Call] reserves
-// those of arriving requests.
-//
-// The files inflow_*.go count what gRPC buffers before a handler sees it.
 package budget
