@@ -92,7 +92,7 @@ func failedStart(path string) string {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()
-	text, err := exec.CommandContext(ctx, "systemctl", "show", "--property=ActiveState,StatusText", "cleatd.service").Output()
+	text, err := exec.CommandContext(ctx, "systemctl", "show", "--property=ActiveState,Result,StatusText", "cleatd.service").Output()
 	_, reason, _ := strings.Cut(string(text), "StatusText=")
 	reason, _, _ = strings.Cut(reason, "\n")
 	if err != nil || !strings.Contains(string(text), "ActiveState=failed") {
@@ -100,6 +100,10 @@ func failedStart(path string) string {
 	}
 	// Each connection to the socket has started the member again, so systemd may refuse another start.
 	const start = "then run: systemctl reset-failed cleatd.service cleatd.socket && systemctl start cleatd"
+	if strings.Contains(string(text), "Result=start-limit-hit") { // the last run has not failed
+		return "cleatd was started too often, and systemd refuses another start: " +
+			"check journalctl -u cleatd for what has restarted it; " + start
+	}
 	if reason == "" { // cleatd reports none if it cannot read its settings, or is killed
 		return "cleatd.service has failed: correct the cause, which journalctl -u cleatd shows; " + start
 	}

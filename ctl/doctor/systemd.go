@@ -28,7 +28,7 @@ func (e *examination) systemd(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, e.Timeout)
 	defer cancel()
-	text, err := exec.CommandContext(ctx, "systemctl", "show", "--property=Id,LoadState,UnitFileState,ActiveState,Type,WatchdogUSec,Listen,MainPID,StatusText,ExecMainStatus", serviceUnit, socketUnit).Output()
+	text, err := exec.CommandContext(ctx, "systemctl", "show", "--property=Id,LoadState,UnitFileState,ActiveState,Type,WatchdogUSec,Listen,MainPID,StatusText,Result,ExecMainStatus", serviceUnit, socketUnit).Output()
 	if err != nil {
 		e.add(Skipped, "systemd", "", "systemctl show: %v", err)
 		return
@@ -69,12 +69,16 @@ func (e *examination) service(u unit) {
 	if u["UnitFileState"] != "enabled" {
 		e.add(Warning, "systemd", "systemctl enable "+serviceUnit, "%s is %s, so the member does not start at boot", serviceUnit, u["UnitFileState"])
 	}
-	if u["ExecMainStatus"] == exitCredentials { // also between two attempts to start it
-		e.add(Fault, "systemd", "journalctl -u cleatd shows why; correct the credential, then "+
-			"systemctl reset-failed cleatd.service cleatd.socket, and systemctl start cleatd",
+	const start = "systemctl reset-failed cleatd.service cleatd.socket, and systemctl start cleatd"
+	switch {
+	case u["ExecMainStatus"] == exitCredentials: // also between two attempts to start it
+		e.add(Fault, "systemd", "journalctl -u cleatd shows why; correct the credential, then "+start,
 			"%s has failed with status %s, because systemd cannot load or decrypt one of its credentials", serviceUnit, exitCredentials)
-	} else if u["ActiveState"] == "failed" {
-		e.add(Fault, "systemd", "correct the reason, which journalctl -u cleatd shows too; then systemctl reset-failed cleatd.service cleatd.socket, and systemctl start cleatd", "%s has failed: %s", serviceUnit, cmp.Or(u["StatusText"], "it gave no reason"))
+	case u["Result"] == "start-limit-hit": // the last run has not failed
+		e.add(Fault, "systemd", start, "%s was started too often, and systemd refuses another start", serviceUnit)
+	case u["ActiveState"] == "failed":
+		e.add(Fault, "systemd", "correct the reason, which journalctl -u cleatd shows too; then "+start,
+			"%s has failed: %s", serviceUnit, cmp.Or(u["StatusText"], "it gave no reason"))
 	}
 	if t := u["Type"]; t != "notify" && t != "notify-reload" {
 		e.add(Warning, "systemd", "set Type=notify in "+serviceUnit, "%s has type %s, so systemd does not know when the member is ready", serviceUnit, t)

@@ -33,6 +33,8 @@ func TestSystemd_ChecksTheUnits(t *testing.T) {
 		"failed": {[]string{"ActiveState=active\nUnitFileState=enabled\n\n", "ActiveState=failed\nUnitFileState=enabled\n\n"}, []string{"fault systemd: cleatd.service has failed: it gave no reason"}},
 		"failed with a reason": {[]string{"ActiveState=active\nUnitFileState=enabled\n\n", "ActiveState=failed\nUnitFileState=enabled\nStatusText=member 7 = gone\n\n"},
 			[]string{"fault systemd: cleatd.service has failed: member 7 = gone: correct"}},
+		"too many starts": {[]string{"MainPID=7", "Result=start-limit-hit\nStatusText=stopping"},
+			[]string{"fault systemd: cleatd.service was started too often"}},
 		"a credential fails": {[]string{"ActiveState=active\nUnitFileState=enabled\n\n", "ActiveState=activating\nUnitFileState=enabled\nExecMainStatus=243\n\n"},
 			[]string{"fault systemd: cleatd.service has failed with status 243, because systemd cannot load or decrypt"}},
 		"type simple":    {[]string{"Type=notify", "Type=simple", "WatchdogUSec=1min", "WatchdogUSec=0"}, []string{"has type simple", "has no watchdog"}},

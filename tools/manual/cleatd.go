@@ -39,8 +39,8 @@ data-dir is elsewhere, permit it in the unit:
   ReadWritePaths=/srv/cleat
 
 If the configuration is invalid, the data directory is corrupt, or another problem needs
-an administrator, cleatd exits with code 2 and is not restarted. After five failures within
-two minutes it stays down until "systemctl reset-failed cleatd.service cleatd.socket".
+an administrator, cleatd exits with code 2 and is not restarted. After five starts within
+two minutes, systemd refuses another until "systemctl reset-failed cleatd.service cleatd.socket".
 If an address to listen on, or its DNS name, does not exist yet, the start waits for it.
 
 To join a cluster automatically, put the token into /etc/credstore/cleatd.join-token (mode
