@@ -37,6 +37,9 @@ var (
 
 	// withUserTools has the other programs that the manual's commands use.
 	withUserTools = &release{"manual", "sudo age jq openssl openssh-server openssh-client etcd-server prometheus", trixie}
+
+	// withCloudInit is apart, so that cloud-init runs only on machines that are given user data.
+	withCloudInit = &release{"cloud", "cloud-init", withUserTools}
 )
 
 // cacheDir returns the directory that keeps tools and root file systems between

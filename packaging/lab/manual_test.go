@@ -18,6 +18,7 @@ var essentialPages = []string{
 	"../../docs/start/install.md",
 	"../../docs/start/single-member.md",
 	"../../docs/start/cluster.md",
+	"../../docs/start/unattended.md",
 	"../../docs/operate/authentication.md",
 	"../../docs/operate/backup.md",
 	"../../docs/operate/restore.md",

@@ -103,6 +103,9 @@ func (r *reader) takeOn(name string, step transcript.Step, outputs []transcript.
 		err = errors.Join(err, r.compare(ctx, term, output))
 	}
 	printed, _ := term.read()
+	if step.Prints != "" {
+		r.values[step.Prints] = strings.TrimSpace(printed)
+	}
 	shown := tokenPattern.ReplaceAllString(fmt.Sprintf("%s$ %s%s", name, commands, printed), "cleat1.…")
 	if err != nil {
 		return fmt.Errorf("%w\n%s", err, shown)
@@ -119,12 +122,16 @@ func (r *reader) commandsOf(step transcript.Step, m *machine) string {
 	if step.OwnAddress {
 		text = firstAddress.ReplaceAllString(text, m.networkPort.address)
 	}
-	if step.File == "" && step.Append == "" {
-		return text
-	}
-	write := "tee " + step.File
-	if step.Append != "" {
+	var write string
+	switch {
+	case step.File != "":
+		write = "tee " + step.File
+	case step.Append != "":
 		write = "tee -a " + step.Append
+	case step.Edit != "":
+		write = "sudo systemctl edit --stdin " + step.Edit
+	default:
+		return text
 	}
 	if strings.HasPrefix(step.File+step.Append, "/") {
 		write = "sudo " + write

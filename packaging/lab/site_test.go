@@ -72,10 +72,45 @@ func (s *site) machine(name string) *machine {
 	if m := s.machines[name]; m != nil {
 		return m
 	}
+	m := s.addDisk(withUserTools, name)
+	s.bootFirst(m)
+	return m
+}
+
+// onlyLocalSeed keeps cloud-init from probing any metadata service, and from configuring the network.
+const onlyLocalSeed = `datasource_list: [NoCloud]
+network: {config: disabled}
+`
+
+// fleetHosts stands for the DNS name by which launched machines find each other.
+const fleetHosts = `10.0.0.1 cleat.example.internal
+10.0.0.2 cleat.example.internal
+10.0.0.3 cleat.example.internal
+`
+
+// launch boots a new machine on which cloud-init runs the user data in a file, such as
+// laptop:user-data.yaml in the home directory on laptop.
+func (s *site) launch(name, file string) {
+	s.t.Helper()
+	host, path, _ := strings.Cut(file, ":")
+	userData := s.machine(host).run("cat", "/home/admin/"+path) + "\n"
+	m := s.addDisk(withCloudInit, name)
+	m.writeFile("/etc/hosts", s.hostsFile()+fleetHosts)
+	m.writeFile("/etc/cloud/cloud.cfg.d/99-lab.cfg", onlyLocalSeed)
+	m.writeFile("/var/lib/cloud/seed/nocloud/meta-data", fmt.Sprintf("instance-id: %s\nlocal-hostname: %[1]s\n", name))
+	m.writeFile("/var/lib/cloud/seed/nocloud/user-data", userData)
+	s.bootFirst(m)
+	m.run("cloud-init", "schema", "--system")
+	m.sh("cloud-init status --wait --long || { tail -n 50 /var/log/cloud-init-output.log; exit 1; }")
+}
+
+// addDisk adds a machine that is off.
+func (s *site) addDisk(r *release, name string) *machine {
+	s.t.Helper()
 	if !slices.Contains(hosts, name) {
 		s.t.Fatalf("the site has no machine %q, only %s", name, hosts)
 	}
-	m := newDisk(s.t, withUserTools, name, s.ports[name])
+	m := newDisk(s.t, r, name, s.ports[name])
 	m.shared = s.shared
 	s.machines[name] = m
 	// A page that needs one of these services enables it.
@@ -84,15 +119,23 @@ func (s *site) machine(name string) *machine {
 			s.t.Fatal(err)
 		}
 	}
+	m.writeFile("/etc/hosts", s.hostsFile())
+	return m
+}
+
+func (s *site) hostsFile() string {
 	names := "127.0.0.1 localhost\n"
 	for _, host := range hosts {
 		names += s.ports[host].address + " " + host + "\n"
 	}
-	m.writeFile("/etc/hosts", names)
+	return names
+}
+
+func (s *site) bootFirst(m *machine) {
+	s.t.Helper()
 	m.start()
 	m.copyIn(debPackage(s.t, newestPackages))
 	m.sh(prepareMachine)
-	return m
 }
 
 // terminal returns the terminal of a name such as db1 or db1:2.
@@ -117,6 +160,9 @@ func (s *site) cause(events string) error {
 		case "replace": // by a new machine with the same name and address
 			s.remove(name)
 			s.machine(name)
+		case "launch": // the machine is followed by the file with its user data
+			name, file, _ := strings.Cut(name, " ")
+			s.launch(name, file)
 		default:
 			return fmt.Errorf("there is no event %q", verb)
 		}

@@ -27,6 +27,8 @@
 //	running        the last command runs until the next step in its terminal presses Ctrl-C
 //	file=PATH      the block is the content of this file
 //	append=PATH    the block is added to this file
+//	edit=UNIT      the block is what the reader enters in "systemctl edit UNIT"
+//	prints=WORD    in later steps, this word stands for what the commands have printed
 //
 // A failure counts where it would stop a script with "set -e -o pipefail", but not in the middle
 // of a function or a subshell. Put a command with && on the last line, whose status always counts.

@@ -19,6 +19,8 @@ type Step struct {
 	Type       []string
 	File       string
 	Append     string
+	Edit       string
+	Prints     string
 	OwnAddress bool
 	Fails      bool
 	Retry      bool
@@ -122,6 +124,10 @@ func (b block) step() (Step, error) {
 			s.File = value
 		case "append":
 			s.Append = value
+		case "edit":
+			s.Edit = value
+		case "prints":
+			s.Prints = value
 		case "own-address":
 			s.OwnAddress = true
 		case "fails":

@@ -46,6 +46,13 @@ func TestParse_ReturnsTheStepsWithTheirOutput(t *testing.T) {
 	}
 }
 
+func TestParse_ReadsWhereTextGoes(t *testing.T) {
+	steps, err := Parse(fenced("~~~ini on=a edit=cleatd\nx\n~~~\n~~~sh on=a prints=TOKEN\ny\n~~~\n"))
+	if err != nil || steps[0].Edit != "cleatd" || steps[1].Prints != "TOKEN" {
+		t.Errorf("got %+v, %v", steps, err)
+	}
+}
+
 func TestParse_SplitsAConsoleBlock(t *testing.T) {
 	steps, err := Parse(fenced("~~~console on=a\n$ one\n1\n$ two\n2\n~~~\n"))
 	if err != nil || steps[0].Text != "one\ntwo\n" || steps[0].Outputs[0].Text != "1\n2\n" {
