@@ -46,9 +46,9 @@
 //
 // # Comparison
 //
-// Blank lines and the width of spaces are ignored. IDs, times, durations, sizes and
-// versions match others of their kind. An ellipsis (…) matches any text within a line, and
-// a line with nothing else matches any number of lines.
+// Blank lines, the width of spaces, and a space between JSON's fields are ignored. IDs, times,
+// durations, sizes and versions match others of their kind. An ellipsis (…) matches any text
+// within a line, and a line with nothing else matches any number of lines.
 //
 // A reader copies values from an output into a later command, and so does the test: an ID
 // or a word that ends in an ellipsis, such as cleat1.…, then stands for the text that it

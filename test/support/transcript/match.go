@@ -112,7 +112,10 @@ func (p *pattern) addWord(word, kind string) {
 	}
 }
 
-// normalize leaves one space between words, and drops blank lines.
+// jsonSpace matches the space that protojson puts after a comma in some builds and not in others.
+var jsonSpace = regexp.MustCompile(`, (["{])`)
+
+// normalize leaves one space between words and none between JSON's fields, and drops blank lines.
 func normalize(text string) string {
 	var lines strings.Builder
 	for line := range strings.Lines(strings.ToValidUTF8(text, "?")) {
@@ -120,7 +123,7 @@ func normalize(text string) string {
 			lines.WriteString(strings.Join(words, " ") + "\n")
 		}
 	}
-	return lines.String()
+	return jsonSpace.ReplaceAllString(lines.String(), ",$1")
 }
 
 var (

@@ -12,6 +12,7 @@ func TestMatch_MasksOnlyWhatVaries(t *testing.T) {
 	}{
 		{Output{Text: "foo  bar\n\nbaz\n"}, "foo bar\r\n\x1b[1mbaz\x1b[0m\r\n", true},
 		{Output{Text: "done\n"}, "10 %\r50 %\rdone\r\n", true},
+		{Output{Text: `{"a":[{},{}],…,"c":1}`}, `{"a":[{}, {}], "b":2, "c":1}`, true},
 		{Output{Text: "foo\n"}, "foo\nbar\n", false},
 		{Output{Text: "foo\nbar\n"}, "foo\n", false},
 		{Output{Text: ""}, "foo\n", false},
