@@ -49,7 +49,7 @@ type Backups struct {
 func (b *Backups) Register(r grpc.ServiceRegistrar) { admin.RegisterBackupServer(r, b) }
 
 var errNoBackups = status.Error(codes.FailedPrecondition, "cleat: this member makes no backups: "+
-	"set backup-to or continuous-backup-to in /etc/cleat/cleatd.toml; docs/operate/backup.md has the steps")
+	"set backup-to or continuous-backup-to in its settings; docs/operate/backup.md has the steps")
 
 // settings fails if the member makes no backups.
 func (b *Backups) settings() (BackupSettings, error) {

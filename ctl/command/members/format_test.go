@@ -43,7 +43,7 @@ func TestStatus_SaysThatAuthenticationIsOff(t *testing.T) {
 		s := threeMembers()
 		s.Members[2].Status.UnrestrictedNetwork = unrestricted
 		_, stdout, _ := ctltest.Run(t, "status", "--socket", (&ctltest.Admin{Reports: s}).Open(t))
-		if strings.Contains(stdout, "cleatctl auth enable") != unrestricted || !strings.Contains(stdout, "No problems found.") {
+		if strings.Contains(stdout, "cleatctl access apply") != unrestricted || !strings.Contains(stdout, "No problems found.") {
 			t.Errorf("unrestricted: %v\n%s", unrestricted, stdout)
 		}
 	}

@@ -35,7 +35,7 @@ func printLocalMember(p *output.Printer, s *admin.StatusResponse, now time.Time)
 	}
 	if isNetworkUnrestricted(s) {
 		p.Linef("auth          off, so every client certificate may read and write all keys over the network; " +
-			"to restrict them, add users and roles, then run cleatctl auth enable")
+			"to restrict them, see cleatctl access apply --help")
 	}
 	p.Linef("alarms        %s", alarmNames(s))
 	for _, certificate := range s.GetCertificates() {
