@@ -132,9 +132,8 @@ func (b *Bundle) Endpoints() []string {
 	return a.Endpoints
 }
 
-// SetEndpoints stores the members' client URLs as the cluster reports them now. Without
-// it they change only when the certificate is renewed. It changes nothing if the user has
-// named the endpoints at the login.
+// SetEndpoints stores the members' client URLs as the cluster reports them now. A renewal
+// and a refresh do that too. It changes nothing if the user has named the endpoints at the login.
 func (b *Bundle) SetEndpoints(reported []string) error {
 	b.writing.Lock()
 	defer b.writing.Unlock()

@@ -131,7 +131,7 @@ func (b *Bundle) Keep(ctx context.Context, report func(*Bundle, error)) error {
 // value is ready to use; it is not safe for concurrent use.
 type Renewer struct {
 	failed    map[string]failedRenewal // by directory
-	refreshed map[string]time.Time     // time of the next update of the roots, by directory
+	refreshed map[string]time.Time     // time of the next refresh, by directory
 }
 
 type failedRenewal struct {
@@ -141,8 +141,8 @@ type failedRenewal struct {
 	retryAt time.Time
 }
 
-// Round renews the due bundles and calls report for each attempt. It also updates the
-// root certificates of the others from time to time. It returns when to call it
+// Round renews the due bundles and calls report for each attempt. It also refreshes the
+// others from time to time. It returns when to call it
 // again, at most a minute later.
 func (r *Renewer) Round(ctx context.Context, bundles []*Bundle, report func(*Bundle, error)) time.Time {
 	next := time.Now().Add(maxWait)
@@ -195,13 +195,13 @@ func (r *Renewer) record(b *Bundle, err error) {
 	r.failed[b.dir] = f
 }
 
-// refreshInterval is how often the root certificates are updated between renewals,
-// so that a rotation of the root need not wait for the next renewal.
+// refreshInterval is how often a bundle is refreshed between renewals.
 const refreshInterval = time.Hour
 
-// Refresh gets the current root certificates from a member and stores them, so that
-// a new root is trusted before the old one is removed. The error is ErrCluster if no
-// member is trusted any more, a [*Refused], or that of the network or the disk.
+// Refresh gets the current root certificates and the members' addresses from a member, and
+// stores them. So a new root is trusted before the old one is removed, and new machines are
+// known before the last old one is replaced. The error is ErrCluster if no member is trusted
+// any more, a [*Refused], or that of the network or the disk.
 func (b *Bundle) Refresh(ctx context.Context) error {
 	about, err := b.info()
 	if err != nil {
@@ -220,14 +220,16 @@ func (b *Bundle) Refresh(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("%w: the roots in the response: %w", ErrCluster, err)
 	}
-	after := certificate.Encode(roots...)
-	if now, err := os.ReadFile(path); err != nil || bytes.Equal(after, before) || !bytes.Equal(now, before) {
+	if now, err := os.ReadFile(path); err != nil || !bytes.Equal(now, before) {
 		return err // a concurrent login takes precedence
 	}
-	return b.replace(rootsFile, after)
+	if after := certificate.Encode(roots...); !bytes.Equal(after, before) {
+		err = b.replace(rootsFile, after)
+	}
+	return errors.Join(err, b.SetEndpoints(got.Endpoints))
 }
 
-// refresh updates the root certificates if that is due. While the certificate is not
+// refresh calls Refresh if that is due. While the certificate is not
 // due, it does not matter if no member responds.
 func (r *Renewer) refresh(ctx context.Context, b *Bundle, report func(*Bundle, error)) {
 	if time.Now().Before(r.refreshed[b.dir]) {

@@ -20,7 +20,7 @@ import (
 
 // The login API for cleatctl, in JSON:
 //
-//	GET  /cleat/v1/roots  -> {roots}
+//	GET  /cleat/v1/roots  -> {roots}, and {endpoints} for a client with a certificate
 //	POST /cleat/v1/login  {token, csr, time} -> {chain, roots, endpoints}
 //	POST /cleat/v1/renew  {csr} -> {chain, roots, endpoints}; renews the client
 //	                      certificate of the TLS handshake
@@ -75,8 +75,14 @@ func NewLogin(a *pki.Authority, endpoints func() []string, _ *slog.Logger) http.
 	return http.MaxBytesHandler(mux, maxLoginBytes)
 }
 
-func (l *login) roots(w http.ResponseWriter, _ *http.Request) {
-	writeLoginResponse(w, http.StatusOK, loginResponse{Roots: string(l.authority.Bundle())})
+// roots relies on the handshake for its check of the client's certificate, because the ledger
+// needs a quorum, and the addresses give no access.
+func (l *login) roots(w http.ResponseWriter, r *http.Request) {
+	out := loginResponse{Roots: string(l.authority.Bundle())}
+	if l.endpoints != nil && clientCertificate(r) != nil {
+		out.Endpoints = l.endpoints()
+	}
+	writeLoginResponse(w, http.StatusOK, out)
 }
 
 func (l *login) handle(issue func(*http.Request, loginRequest) ([]*x509.Certificate, error)) http.HandlerFunc {

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -238,6 +239,25 @@ func TestClientRenewal_UsesAnotherMemberWhenOneIsDown(t *testing.T) {
 	c.open(t, net.JoinHostPort("127.0.0.2", port), func(h http.Handler) http.Handler { return h })
 	if err := b.Renew(t.Context()); err != nil || b.Certificate().Equal(first) {
 		t.Errorf("renewed: %v", err)
+	}
+}
+
+func TestClientRenewal_FollowsTheReplacementOfAllMachines(t *testing.T) {
+	c := startLogin(t)
+	b := c.in(t, pki.TokenRequest{Client: "alice"})
+	c.others = []string{"https://127.0.0.2:2379"}
+	if err := b.Refresh(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	c.close(t)
+	c.open(t, strings.Replace(c.address, "127.0.0.1", "127.0.0.2", 1), func(h http.Handler) http.Handler { return h })
+	if err := b.Renew(t.Context()); err != nil {
+		t.Errorf("with the endpoints %v: %v", b.Endpoints(), err)
+	}
+	stranger := httptest.NewRecorder()
+	c.served.Handler.ServeHTTP(stranger, httptest.NewRequest(http.MethodGet, rootsPath, nil))
+	if stranger.Code != http.StatusOK || strings.Contains(stranger.Body.String(), "127.0.0.2") {
+		t.Errorf("without a certificate: %d, %s", stranger.Code, stranger.Body)
 	}
 }
 
