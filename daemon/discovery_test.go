@@ -221,3 +221,23 @@ func TestDiscovery_FounderWaitsForAMemberThatCannotAdmitIt(t *testing.T) {
 	must(t, startMember(t, options[1]).member().certificates.authority.Lock(testContext(t), false))
 	startUntilWaiting(t, options[0], options[1].Config.ListenPeer, "locked")
 }
+
+// Automation has replaced the majority at once. Both sides must lead the operator to a recovery.
+func TestDiscovery_NewMachinesWaitForTheRecoveryOfTheSurvivor(t *testing.T) {
+	options, backups := equalOptions(t, "one", "two"), t.TempDir()
+	for i := range options {
+		continuously(&options[i], backups)
+	}
+	members := startTogether(t, options)
+	members[1].awaitVoter()
+	must(t, members[1].shutdown())
+	must(t, os.RemoveAll(options[1].Config.DataDir))
+	startWaiting(t, options[1], options[0].Config.ListenPeer+" is a member, but its cluster has no quorum")
+	testprocess.Eventually(t, "the survivor knows that the machine is empty", func() error {
+		_, found := members[0].memberStatus()
+		if why := found["two"].GetUnreached(); !strings.Contains(why, "has no data, and waits for a cluster") {
+			return errors.New(why)
+		}
+		return nil
+	})
+}

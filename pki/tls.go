@@ -135,6 +135,9 @@ func (a *Authority) PeerDialTLS(member uint64) *tls.Config {
 			return a.own.certificate(nil)
 		},
 		VerifyConnection: func(c tls.ConnectionState) error {
+			if isNewcomer(c) {
+				return &Refusal{ReasonUnknownAuthority, "the machine there has no data, and waits for a cluster"}
+			}
 			if err := a.trust.verifyPeer(c); err != nil || member == 0 {
 				return err
 			}

@@ -136,3 +136,9 @@ func DiscoveryListenerTLS() (*tls.Config, error) {
 		SessionTicketsDisabled: true,
 	}, nil
 }
+
+// isNewcomer reports whether the server shows the certificate of [DiscoveryListenerTLS], which
+// has neither a subject nor an issuer. That proves nothing, and serves only to explain a refusal.
+func isNewcomer(c tls.ConnectionState) bool {
+	return len(c.PeerCertificates) == 1 && len(c.PeerCertificates[0].Issuer.Names) == 0
+}

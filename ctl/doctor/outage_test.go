@@ -54,7 +54,10 @@ func TestOutage_AdvisesOnlyWhatCanWork(t *testing.T) {
 		"the disks were copied":              {sees("copy", 2), "cleatctl recover on one (1)", true},
 		"the root CA was rotated without this member": {func(s *admin.StatusResponse) {
 			s.Member(2).Unreached = "TLS handshake with member 2: x509: certificate signed by unknown authority"
-		}, "run cleatctl invite there, and its command here with --discard", false},
+		}, "run cleatctl invite there, and its command here with --discard", true},
+		"a machine has another CA": {func(s *admin.StatusResponse) {
+			s.Member(2).Unreached = "TLS handshake with member 2: x509: certificate signed by unknown authority"
+		}, "if it shows no such cluster, and they are lost for good, use cleatctl recover on one (1)", true},
 		"an election": {func(s *admin.StatusResponse) {
 			s.Member(2).Status = &admin.StatusResponse{Raft: new(admin.Raft)}
 		}, "three (3) is missing: wait for the election", false},

@@ -110,7 +110,7 @@ func ServeNewcomer(
 	}
 	server := grpc.NewServer(
 		grpc.Creds(credentials.NewTLS(config)),
-		grpc.MaxRecvMsgSize(4<<10), grpc.MaxConcurrentStreams(1), grpc.ConnectionTimeout(discoveryTimeout),
+		grpc.MaxRecvMsgSize(4<<10), grpc.MaxConcurrentStreams(1), grpc.ConnectionTimeout(DiscoveryTimeout),
 	)
 	admin.RegisterEntryServer(server, newcomer{token: token, agree: agree})
 	var running sync.WaitGroup
@@ -126,15 +126,15 @@ func ServeNewcomer(
 	}, nil
 }
 
-// discoveryTimeout bounds one request to one machine.
-const discoveryTimeout = 5 * time.Second
+// DiscoveryTimeout bounds one request to one machine.
+const DiscoveryTimeout = 5 * time.Second
 
 // Discover asks the machine at address for a join token. It returns nil if the machine
 // is in no cluster yet. The error is pki.ErrClusterToken if the machine does not have
 // the cluster token, a gRPC status from the machine, or a network error. It sets the
 // proof in the request.
 func Discover(ctx context.Context, address string, t pki.ClusterToken, r *admin.DiscoverRequest) (*pki.Token, error) {
-	ctx, cancel := context.WithTimeout(ctx, discoveryTimeout)
+	ctx, cancel := context.WithTimeout(ctx, DiscoveryTimeout)
 	defer cancel()
 	conn, err := dialTLS(ctx, address, pki.DiscoveryDialTLS())
 	if err != nil {

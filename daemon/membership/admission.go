@@ -154,8 +154,11 @@ func (a *Admission) listMembers() *admin.ArriveResponse {
 // CheckDiscovery decides whether a machine with the cluster token may join. If a member
 // of its name has lost its data with its machine, the new one replaces it.
 func (a *Admission) CheckDiscovery(ctx context.Context, r *admin.DiscoverRequest) error {
-	if err := a.Node.AwaitReadIndex(ctx); err != nil {
-		return status.Errorf(codes.Unavailable, "the cluster cannot add a member now: %v", err)
+	// The response must arrive before the machine gives up, or it takes this member for unreachable.
+	read, cancel := context.WithTimeout(ctx, adminserver.DiscoveryTimeout/2)
+	defer cancel()
+	if err := a.Node.AwaitReadIndex(read); err != nil {
+		return reason.Error(codes.Unavailable, reason.NoQuorum, "the cluster cannot add a member now: "+err.Error())
 	}
 	if err := a.checkFormat(r.Format); err != nil {
 		return err

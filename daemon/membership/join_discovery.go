@@ -20,6 +20,7 @@ import (
 	"github.com/cleatd/cleat/daemon/credential"
 	"github.com/cleatd/cleat/daemon/datadir"
 	"github.com/cleatd/cleat/daemon/listen"
+	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/pki"
 )
 
@@ -192,11 +193,18 @@ func (s *Search) object(ctx context.Context, g group, responses map[string]error
 
 // whyNotFound returns what the founding waits for, or nil if this machine is to do it now.
 func (s *Search) whyNotFound(g group, own string, responses map[string]error, objection error) error {
+	addresses := slices.Sorted(maps.Keys(responses))
+	for _, address := range addresses {
+		// That member may have the newest data, so the advice to restore or to found would be wrong.
+		if reason.Is(responses[address], reason.NoQuorum) && !s.rejoins && slices.Contains(g.addresses, address) {
+			return fmt.Errorf("%s is a member, but its cluster has no quorum; cleatctl status there says what to do", address)
+		}
+	}
 	var problems []string
 	if objection != nil {
 		problems = append(problems, objection.Error())
 	}
-	for _, address := range slices.Sorted(maps.Keys(responses)) {
+	for _, address := range addresses {
 		counts := slices.Contains(g.addresses, address) || slices.Contains(s.peers, address)
 		if err := responses[address]; err != nil && counts {
 			problems = append(problems, fmt.Sprintf("%s: %s", address, status.Convert(err).Message()))

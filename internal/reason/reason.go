@@ -61,6 +61,8 @@ const (
 	ClocksDiffer Reason = "CLOCKS_DIFFER"
 	// NameTaken means that a member has the name of the machine that joins. See [NameHolder].
 	NameTaken Reason = "NAME_TAKEN"
+	// NoQuorum means that a member with the cluster token has been found, whose cluster has no quorum.
+	NoQuorum Reason = "NO_QUORUM"
 
 	// LoginTokenMalformed means that the client cannot parse a token, and has sent nothing.
 	LoginTokenMalformed Reason = "LOGIN_TOKEN_MALFORMED"
