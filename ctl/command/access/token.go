@@ -169,7 +169,21 @@ func tokenCreate(ctx context.Context, s *connect.Session, request *admin.CreateT
 	info := made.GetInfo()
 	terminal.Note(s.CLI, "valid for %s of user %s until %s; the token is secret, and cleatctl token revoke %s revokes it",
 		countLogins(info.GetUsesLeft()), info.GetClient(), info.GetExpires().AsTime().Format(time.RFC3339), output.TokenID(info.GetId()))
+	if s.CLI.String("role") == "" {
+		noteMissingUser(ctx, s, request.GetClient())
+	}
 	return nil
+}
+
+// noteMissingUser says if a login would succeed, and every request then be refused. The token
+// exists by now, so a failure to find that out is none of the command.
+func noteMissingUser(ctx context.Context, s *connect.Session, name string) {
+	if status, err := s.AuthStatus(ctx); err != nil || !status.Enabled {
+		return
+	}
+	if _, err := s.UserGet(ctx, name); errors.Is(err, rpctypes.ErrUserNotFound) {
+		terminal.Note(s.CLI, "user %s does not exist, and may use no key until you add it to the access file", name)
+	}
 }
 
 // loginTokenRequest checks the flags before anything is sent.

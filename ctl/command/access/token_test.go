@@ -143,6 +143,19 @@ func TestTokenCreate_RefusesARoleWithoutEffect(t *testing.T) {
 	}
 }
 
+func TestTokenCreate_NamesAUserThatWouldBeRefused(t *testing.T) {
+	for _, c := range []struct {
+		user           string
+		enabled, noted bool
+	}{{"new", true, true}, {"ops", true, false}, {"new", false, false}} {
+		d := &fakeTokenAdmin{address: "h:1", count: c.enabled}
+		code, _, stderr := ctltest.Run(t, "token", "create", "--client", c.user, "--socket", d.start(t))
+		if code != cmdline.ExitOK || strings.Contains(stderr, "does not exist") != c.noted {
+			t.Errorf("%+v: exit code %d, %q", c, code, stderr)
+		}
+	}
+}
+
 func TestTokenCreate_RefusesARoleForAnAdministrator(t *testing.T) {
 	d := &fakeTokenAdmin{roles: []string{"reader"}, address: "h:1", count: true}
 	code, _, stderr := ctltest.Run(t, "token", "create", "--client=ops", "--role=reader", "--socket", d.start(t))
