@@ -166,8 +166,8 @@ func TestSocket_PermissionDeniedNamesTheGroup(t *testing.T) {
 	before, _ := unix.SetfsuidRetUid(65534)
 	code, _, stderr := ctltest.Run(t, "get", "k", "--socket", path)
 	_, _ = unix.SetfsuidRetUid(before)
-	want := "cleatctl: permission denied on " + path + ": run as root or join group cleat: usermod -aG cleat $USER, then log in again; " +
-		"to admit an application with fewer rights, see cleatctl agent add --help\n"
+	want := "cleatctl: permission denied on " + path + ": run as root; to admit an application, see cleatctl agent add --help; " +
+		"to admit an administrator, run usermod -aG cleat USER, and log in again\n"
 	if code != cmdline.ExitFailed || stderr != want {
 		t.Fatalf("exit code %d: %s", code, stderr)
 	}

@@ -55,7 +55,7 @@ func grantAdvice(u deniedUser, request any, folder string) string {
 	if u.Unknown {
 		commands = slices.Insert(commands, 0, command("user add --no-password", u.Name))
 	}
-	return fmt.Sprintf("%s %s; an administrator grants it with: %s", who, problem, strings.Join(commands, " && "))
+	return fmt.Sprintf("%s %s; an administrator grants it in the access file, or with: %s", who, problem, strings.Join(commands, " && "))
 }
 
 // diagnose returns what the user lacks, and the commands that grant it, if there are any.

@@ -64,7 +64,7 @@ func TestAdvice_GrantsOnlyWhatIsLacking(t *testing.T) {
 			want += "cleatctl role grant-permission " + grant + " && "
 		}
 		want += "cleatctl user grant-role " + c.user.Name + " R"
-		_, got, _ := strings.Cut(grantAdvice(c.user, c.request, c.folder), "grants it with: ")
+		_, got, _ := strings.Cut(grantAdvice(c.user, c.request, c.folder), ", or with: ")
 		got = roleName.ReplaceAllString(got, "R")
 		if got != want {
 			t.Errorf("%v:\n got %s\nwant %s", c.request, got, want)

@@ -122,9 +122,9 @@ func ExplainSocket(path string, err error) error {
 	case len(path) > maxSocketPath:
 		return fmt.Errorf("the socket path %q has %d bytes; the kernel allows at most %d: use a shorter path, or a symbolic link", path, len(path), maxSocketPath)
 	case errors.Is(err, fs.ErrPermission):
-		return fmt.Errorf("permission denied on %s: run as root or join group cleat: "+
-			"usermod -aG cleat $USER, then log in again; "+
-			"to admit an application with fewer rights, see cleatctl agent add --help", path)
+		return fmt.Errorf("permission denied on %s: run as root; "+
+			"to admit an application, see cleatctl agent add --help; "+
+			"to admit an administrator, run usermod -aG cleat USER, and log in again", path)
 	case errors.Is(err, fs.ErrNotExist):
 		return fmt.Errorf("the socket %s does not exist: start the member with systemctl start cleatd (journalctl -u cleatd shows why it stopped), or set its socket with --socket", path)
 	case errors.Is(err, syscall.ECONNREFUSED):

@@ -31,13 +31,14 @@ func (r *sourceSearch) severalClustersError(ctx context.Context, reason string) 
 		reason = ", and " + reason
 	}
 	choices := r.describeChoices(ctx, r.histories()...)
-	return fmt.Errorf("%w: %s has those of %d clusters%s; append the name of one. The latest is first:%s",
+	return fmt.Errorf("%w: %s has those of %d clusters%s; append the name of one after a slash. The latest is first:%s",
 		ErrWhichBackup, r.Name, len(r.histories()), reason, choices)
 }
 
 // forkError lists the branches of a forked history for the user to choose from.
 func (r *sourceSearch) forkError(ctx context.Context, h history) error {
-	const forked = "%w: %s has those of a cluster that went back to an earlier revision; append the name of one:%s"
+	const forked = "%w: %s has those of a cluster that went back to an earlier revision; " +
+		"append the name of one after a slash:%s"
 	const orDeleteMarkers = "\nif only one member ran from an old disk image and the cluster lost nothing, " +
 		"delete these markers there instead: %s"
 	choices := r.describeChoices(ctx, h)

@@ -196,7 +196,7 @@ func TestConventions_DenialNamesTheCommandThatGrants(t *testing.T) {
 	}
 	for _, line := range []string{"get --prefix /secret/", "del --prefix /secret/", "put k v", "lock l -- true", "history h", "ls /ls/", "user list"} {
 		denial := agent.messages(t, line)
-		_, commands, found := strings.Cut(denial, "grants it with: cleatctl ")
+		_, commands, found := strings.Cut(denial, ", or with: cleatctl ")
 		if !found || !strings.Contains(denial, "user alice ") {
 			t.Fatalf("%s: %q", line, denial)
 		}
