@@ -262,34 +262,6 @@ func (l *life) restore(chain string, promised int64, args ...string) int64 {
 	return restored
 }
 
-// recoverSurvivor follows "Quorum loss" with a member that has missed the last writes. The second
-// site and the backup have them, and the administrator gives them up.
-func (l *life) recoverSurvivor() {
-	l.revokeCertificates()
-	chain := l.chain()
-	survivor, second, third := l.shuffled()
-	l.logf("    %s survives", survivor.name)
-	survivor.revision() // after which it has the revocations
-	survivor.stop()
-	missed := second.revision()
-	l.await("the second site has a write that the survivor lacks", func() error {
-		last := l.site.lastCount()
-		return require(last > missed, "its last one has revision %d, want more than %d", last, missed)
-	})
-	second.kill()
-	third.kill()
-	l.follow.mayExit.Store(true)
-	l.rewind(func() int64 {
-		survivor.cleatd("recover", "--force-new-cluster", "--ignore-newer-backup")
-		survivor.start()
-		return survivor.lastCount()
-	})
-	second.join(survivor)
-	third.join(survivor)
-	l.resetSecondSite()
-	l.renewBackup(chain)
-}
-
 // secondSiteContinues reports whether follow has passed a revision. It exits instead if the clients
 // have deleted a key before it has loaded the new history.
 func (l *life) secondSiteContinues(revision int64) bool {

@@ -41,10 +41,7 @@ func TestBreaks_LeaveRunningClientsRight(t *testing.T) {
 	}
 }
 
-const (
-	witnessPrefix = "app/witness/"
-	configMaps    = namespaces + "/default/configmaps"
-)
+const witnessPrefix = "app/witness/"
 
 // scene is an installation with only three members and the clients that judge a break.
 type scene struct {
@@ -141,7 +138,7 @@ func (s *scene) beginWithSecondSite() {
 	s.floating.moveTo(s.members[0])
 	s.begin(s.floating.host + clientPort)
 	s.site, s.follow = s.newMachine("site", s.cleatd()), s.newService("follow", 1)
-	s.login("follow", "source", "--client", "follower", "--role", "root")
+	s.logFollowIn()
 	s.startSecondSite()
 	s.awaitSecondSite()
 	s.follow.stop()
@@ -246,7 +243,7 @@ func (s *scene) checkClients() {
 		return err
 	})
 	s.await("the watch cache of kube-apiserver is right", func() error {
-		got, err := s.list("?resourceVersion=0")
+		got, err := s.list(fromCache)
 		return errors.Join(err, require(maps.Equal(got, s.objects), "it has %v, want %v", got, s.objects))
 	})
 	s.awaitWitness("the watcher is right", s.watcher.Check)

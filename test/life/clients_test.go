@@ -35,11 +35,15 @@ const (
 	kubernetesCounter = "/registry/configmaps/default/counter"
 )
 
+// The ways into the cluster, by which the clients are named.
+const viaLogin, viaOutsideCA, viaAgent, viaSite = "login", "outside CA", "agent", "second site"
+
 // clients are the applications. None is restarted, whatever happens to the cluster.
 type clients struct {
 	direct     []*clientv3.Client // those that have the members' addresses
 	site       *clientv3.Client   // of the second site
 	writers    map[string]*tally
+	watched    map[string]*atomic.Int64 // the revision of each watcher's last event
 	kubernetes tally
 	active     []string // the figures of the summary that rise while the cluster is healthy
 
@@ -50,29 +54,31 @@ type clients struct {
 	restores  atomic.Int64
 
 	token atomic.Int64 // of a recent holder of the lock; unlike app/fence, no restore takes it back
+
+	undisturbed atomic.Bool // no request may fail, and no watch may be closed
 }
 
 // startClients starts a writer, a lock holder and a watcher on each way into the cluster.
 func (l *life) startClients() {
-	l.login("app", "prod", "--client", "app-login", "--role", "app")
+	l.logApplicationIn()
 	bundle, err := client.Load(l.path("home", "app", "cleat", "contexts", "prod"))
 	l.must(err)
 	corp := l.outsideTLS(l.corp.Client(l.t, "app-corp", oneYear).Pair())
 	ways := map[string]*clientv3.Client{
-		"login":      l.connect(bundle.TLS(), l.addresses(clientPort)...),
-		"outside CA": l.connect(corp, l.addresses(clientPort)...),
-		"agent":      l.connect(nil, "unix://"+l.agent.socket()),
+		viaLogin:     l.connect(bundle.TLS(), l.addresses(clientPort)...),
+		viaOutsideCA: l.connect(corp, l.addresses(clientPort)...),
+		viaAgent:     l.connect(nil, "unix://"+l.agent.socket()),
 	}
-	l.clients.direct = []*clientv3.Client{ways["login"], ways["outside CA"]}
-	l.clients.writers = map[string]*tally{}
+	l.clients.direct = []*clientv3.Client{ways[viaLogin], ways[viaOutsideCA]}
+	l.clients.writers, l.clients.watched = map[string]*tally{}, map[string]*atomic.Int64{}
 	for name, c := range ways {
 		l.startWriter(name, c)
 		l.startLockHolder(name, c)
 		l.startWatcher(name, c)
 	}
 	l.clients.site = l.connect(corp, l.site.host+clientPort)
-	l.startWatcher("second site", l.clients.site)
-	l.startBulkWriter(ways["login"])
+	l.startWatcher(viaSite, l.clients.site)
+	l.startBulkWriter(ways[viaLogin])
 }
 
 func (l *life) outsideTLS(certificate *tls.Certificate) *tls.Config {
@@ -114,6 +120,30 @@ func (l *life) awaitClients() {
 	})
 }
 
+// awaitWatchers waits until each has received an event after a revision.
+func (l *life) awaitWatchers(revision int64, names ...string) {
+	for _, name := range names {
+		l.await("watcher "+name+" has a new event", func() error {
+			last := l.clients.watched[name].Load()
+			return require(last > revision, "its last one has revision %d, want more than %d", last, revision)
+		})
+	}
+}
+
+// forbidDisruptions makes each failure of a client a broken rule, until its result is called.
+func (l *life) forbidDisruptions() (allow func()) {
+	l.clients.undisturbed.Store(true)
+	return func() { l.clients.undisturbed.Store(false) }
+}
+
+// disrupted reports whether a client has failed, which most events allow.
+func (l *life) disrupted(who string, err error) bool {
+	if l.clients.undisturbed.Load() {
+		l.violated(who+", whom the event must not affect", err)
+	}
+	return err != nil
+}
+
 // startWriter increments a counter, if it has the last value that the writer knows of. It can
 // have another one only after a write with an unknown outcome.
 func (l *life) startWriter(name string, c *clientv3.Client) {
@@ -129,7 +159,7 @@ func (l *life) startWriter(name string, c *clientv3.Client) {
 		response, err := c.Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(key), "=", last.revision)).
 			Then(clientv3.OpPut(key, next), clientv3.OpPut(slot, next)).Else(clientv3.OpGet(key)).Commit()
 		switch {
-		case err != nil:
+		case l.disrupted("writer "+name, err):
 			l.count("writes with an unknown outcome", 1)
 		case response.Succeeded:
 			l.violated("writer "+name, known.observe(last.count+1, response.Header.Revision))
@@ -156,7 +186,8 @@ func (l *life) startBulkWriter(c *clientv3.Client) {
 	n := 0
 	l.repeat(250*time.Millisecond, func(ctx context.Context) {
 		n++
-		if _, err := c.Put(ctx, fmt.Sprint("app/bulk/", n%keys), string(randomBytes(size))); err == nil {
+		_, err := c.Put(ctx, fmt.Sprint("app/bulk/", n%keys), string(randomBytes(size)))
+		if !l.disrupted("writer of large values", err) {
 			l.count("KiB of large values", size>>10)
 		}
 	})
@@ -168,12 +199,12 @@ func (l *life) startLockHolder(name string, c *clientv3.Client) {
 	l.repeat(2*time.Second, func(ctx context.Context) {
 		restores, earlier := l.clients.restores.Load(), l.clients.token.Load()
 		session, err := concurrency.NewSession(c, concurrency.WithTTL(5), concurrency.WithContext(ctx))
-		if err != nil {
+		if l.disrupted("lock holder "+name, err) {
 			return
 		}
 		defer session.Close() // which releases the lock
 		lock := concurrency.NewMutex(session, "app/lock")
-		if lock.Lock(ctx) != nil {
+		if l.disrupted("lock holder "+name, lock.Lock(ctx)) {
 			return
 		}
 		l.clients.restoring.RLock() // only now, because a Lock that fails waits for the cluster to return
@@ -182,7 +213,7 @@ func (l *life) startLockHolder(name string, c *clientv3.Client) {
 			return // the restore may have brought back the key of an earlier holder
 		}
 		held, err := c.Get(ctx, lock.Key())
-		if err != nil || len(held.Kvs) == 0 {
+		if l.disrupted("lock holder "+name, err) || len(held.Kvs) == 0 {
 			return
 		}
 		token := held.Kvs[0].CreateRevision
@@ -191,7 +222,7 @@ func (l *life) startLockHolder(name string, c *clientv3.Client) {
 		for _, first := range []bool{true, false} {
 			put := clientv3.OpPut("app/fence", strconv.FormatInt(token, 10), clientv3.WithPrevKV())
 			response, err := c.Txn(ctx).If(lock.IsOwner()).Then(put).Commit()
-			if err != nil || !response.Succeeded {
+			if l.disrupted("lock holder "+name, err) || !response.Succeeded {
 				return
 			}
 			before := number(response.Responses[0].GetResponsePut().GetPrevKv())
@@ -204,7 +235,8 @@ func (l *life) startLockHolder(name string, c *clientv3.Client) {
 // startWatcher follows the counters as a cache does: it reads them only at its start and after
 // a compaction, and otherwise resumes its watch at the next revision.
 func (l *life) startWatcher(name string, c *clientv3.Client) {
-	received := l.expectProgress("events watched: " + name)
+	counted, last := l.expectProgress("events watched: "+name), new(atomic.Int64)
+	l.clients.watched[name] = last
 	l.background.Go(func() {
 		pace := time.NewTicker(time.Second)
 		defer pace.Stop()
@@ -217,8 +249,12 @@ func (l *life) startWatcher(name string, c *clientv3.Client) {
 				}
 				l.violated("watcher "+name, at.replace(read))
 			}
-			compacted, err := watchCounters(l.t.Context(), c, at, received)
+			compacted, err := watchCounters(l.t.Context(), c, at, func() {
+				last.Store(at.revision)
+				counted()
+			})
 			l.violated("watcher "+name, err)
+			l.disrupted("watcher "+name, fmt.Errorf("its watch is closed at revision %d", at.revision))
 			if compacted {
 				l.count("watches canceled by a compaction", 1)
 			}

@@ -34,6 +34,17 @@ var kinds = [][]event{
 	{{name: "disk/lost", run: (*life).loseDisk}},
 	{{name: "machine/replaced", run: (*life).replaceMachine}},
 	{
+		{name: "new-name/leave", run: (*life).replaceAfterLeave},
+		{name: "new-name/switch-off", run: (*life).replaceAfterSwitchOff},
+		{name: "new-name/old-first", run: (*life).replaceOldFirst},
+	},
+	{{name: "reboot/in-turn", run: (*life).rebootInTurn}},
+	{{name: "access/changed", run: (*life).changeAccess, harmless: true}},
+	{
+		{name: "team/quota", run: (*life).reachQuota},
+		{name: "team/rate", run: (*life).reachRate},
+	},
+	{
 		{name: "rotation/root", run: func(l *life) { l.rotate("--root") }, harmless: true},
 		{name: "rotation/unfinished", run: func(l *life) { l.beginRotation("--root") }, harmless: true},
 		{name: "rotation/intermediate", run: func(l *life) { l.rotate("--intermediate") }, harmless: true},
@@ -50,6 +61,7 @@ var kinds = [][]event{
 		{name: "restore/snapshot", run: (*life).restoreSnapshot},
 	},
 	{{name: "recovery/behind", run: (*life).recoverSurvivor}},
+	{{name: "take-over/forced", run: (*life).forceTakeOver}},
 }
 
 func harmlessKinds() [][]event {

@@ -31,6 +31,7 @@ func (l *life) awaitHealthy() {
 	l.awaitClients()
 	l.kubernetes.awaitControllers()
 	l.audit(l.site, math.MaxInt64)
+	l.checkAccess()
 	l.await("all is healthy", func() error {
 		if err := l.prometheus.checkQuiet("pending|firing", 0); err != nil {
 			return err
@@ -65,8 +66,8 @@ func (l *life) observe() {
 	l.checkNoAlertFired()
 }
 
-func (l *life) checkNoAlertFired() {
-	l.violated("the healthy cluster", l.prometheus.checkQuiet("firing", time.Since(l.healthySince)))
+func (l *life) checkNoAlertFired(expected ...string) {
+	l.violated("the healthy cluster", l.prometheus.checkQuiet("firing", time.Since(l.healthySince), expected...))
 	if l.t.Failed() {
 		l.t.FailNow()
 	}

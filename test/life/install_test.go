@@ -29,7 +29,7 @@ func (l *life) install() {
 	first := l.members[0]
 	l.oldestFormat = first.awaitStatus("three voters run", checkVoters).GetDataFormat().GetCurrent()
 	l.enableAuthentication()
-	first.ctl("ca", "key", "export", l.path("cluster-key.age"), "--passphrase-file", l.path("passphrase"))
+	l.exportClusterKey()
 
 	l.agent = l.newMachine("agent", l.previous())
 	l.agent.configure("")
@@ -37,8 +37,9 @@ func (l *life) install() {
 	l.agent.awaitLeader()
 	l.logAgentIn()
 
-	l.site, l.follow = l.newMachine("site", l.previous()), l.newService("follow", 1)
-	l.login("follow", "source", "--client", "follower", "--role", "root")
+	l.setSite(l.newMachine("site", l.previous()))
+	l.follow = l.newService("follow", 1)
+	l.logFollowIn()
 	l.startSecondSite()
 
 	l.prometheus = l.startPrometheus()
@@ -83,18 +84,33 @@ func (l *life) enableAuthentication() {
 		m.ctl("user", "add", user, "--no-password")
 		m.ctl("user", "grant-role", user, role)
 	}
+	m.ctl("user", "add", "prom", "--no-password") // without a role, it gets the metrics of all teams
 	m.ctl("auth", "enable")
+}
+
+func (l *life) exportClusterKey() {
+	l.must(os.RemoveAll(l.path("cluster-key.age")))
+	l.members[0].ctl("ca", "key", "export", l.path("cluster-key.age"), "--passphrase-file", l.path("passphrase"))
 }
 
 // login creates a token with the flags, and saves a context in a home directory.
 func (l *life) login(home, context string, tokenFlags ...string) {
 	token := l.members[0].printed(append([]string{"token", "create"}, tokenFlags...)...)
-	l.run(home, l.cleatctl(), append([]string{"login", "--context", context}, token...)...)
+	l.run(home, l.cleatctl(), append([]string{"login", "--force", "--context", context}, token...)...)
 }
+
+func (l *life) logApplicationIn() { l.login("app", "prod", "--client", "app-login", "--role", "app") }
+
+func (l *life) logFollowIn() { l.login("follow", "source", "--client", "follower", "--role", "root") }
 
 func (l *life) logAgentIn() {
 	token := l.members[0].printed("token", "create", "--client", "web", "--role", "app")
 	l.agent.ctl(append([]string{"login", "--agent"}, token...)...)
+}
+
+func (l *life) setSite(m *machine) {
+	l.site = m
+	l.siteHost.Store(&m.host)
 }
 
 // startSecondSite lets an empty machine follow. It serves no client until its first load, so it
@@ -142,7 +158,8 @@ func (l *life) startFollow() {
 func (l *life) publishAddresses() {
 	endpoints := l.addresses(clientPort)
 	l.endpoints.Store(&endpoints)
-	l.prometheus.setTargets(endpoints)
+	l.prometheus.setTargets("members", endpoints...)
+	l.prometheus.setTargets("site", l.site.host+metricsPort)
 	for _, client := range l.clients.direct {
 		client.SetEndpoints(endpoints...)
 	}

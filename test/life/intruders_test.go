@@ -19,7 +19,9 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/status"
 
 	"github.com/cleatd/cleat/test/support/testca"
 )
@@ -62,9 +64,8 @@ func (l *life) startIntruders() {
 	l.intruders.add("the outside CA names root", l.corp.Client(l.t, "root", oneYear).Pair())
 	l.intruders.add("an unknown CA", testca.Root(l.t, "Corp CA").Client(l.t, "mallory", oneYear).Pair())
 	l.revokeCertificates()
-	site := l.site.host + clientPort
 	l.repeat(500*time.Millisecond, func(ctx context.Context) {
-		addresses := append(slices.Clone(*l.endpoints.Load()), site)
+		addresses := append(slices.Clone(*l.endpoints.Load()), *l.siteHost.Load()+clientPort)
 		address, certificate := addresses[rand.IntN(len(addresses))], l.intruders.pick()
 		conn, err := l.dialAsIntruder(address, certificate.Certificate)
 		if err != nil {
@@ -80,11 +81,27 @@ func (l *life) startIntruders() {
 	l.clients.direct = append(l.clients.direct, guest)
 	l.startUnprivileged("guest", guest)
 	l.startUnprivileged("agent", l.connect(nil, "unix://"+l.agent.socket()))
-	application := l.connect(l.outsideTLS(l.corp.Client(l.t, "app-corp", oneYear).Pair()), site)
+	l.startWriterAtSecondSite()
+}
+
+// startWriterAtSecondSite has a valid certificate and the permission, and must be refused all the same.
+func (l *life) startWriterAtSecondSite() {
+	application := l.corp.Client(l.t, "app-corp", oneYear).Pair()
+	refused := l.expectProgress("forbidden writes refused at the second site")
 	l.repeat(time.Second, func(ctx context.Context) {
-		_, err := application.Put(ctx, intrudersKey, "written at the second site")
+		l.clients.restoring.RLock() // or the site could take over meanwhile
+		defer l.clients.restoring.RUnlock()
+		conn, err := l.dialAsIntruder(*l.siteHost.Load()+clientPort, application)
+		if err != nil {
+			l.violated("intruder", err)
+			return
+		}
+		defer conn.Close()
+		_, err = etcdserverpb.NewKVClient(conn).Put(ctx, &etcdserverpb.PutRequest{Key: []byte(intrudersKey)})
 		l.violated("second site", require(err != nil, "it has accepted a write"))
-		l.count("forbidden writes at the second site", 1)
+		if status.Code(err) == codes.FailedPrecondition {
+			refused()
+		}
 	})
 }
 

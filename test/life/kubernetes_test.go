@@ -21,6 +21,7 @@ import (
 const (
 	apiPort    = "21443"
 	namespaces = "/api/v1/namespaces"
+	configMaps = namespaces + "/default/configmaps"
 
 	// compactionInterval is that of kube-apiserver, which keeps between one and two of them.
 	compactionInterval = time.Minute
@@ -111,10 +112,9 @@ const deployment = `{"metadata": {"name": "web"}, "spec": {"replicas": 2, "selec
 
 // startWriter increments a counter in a ConfigMap, whose resource version is a revision of cleat.
 func (k *kubernetes) startWriter() {
-	const collection = namespaces + "/default/configmaps"
 	const body = `{"metadata": {"name": "counter", "resourceVersion": %q}, "data": {"count": "%d"}}`
 	l, known := k.life, &k.life.clients.kubernetes
-	k.create(collection, fmt.Sprintf(body, "", 1))
+	k.create(configMaps, fmt.Sprintf(body, "", 1))
 	observe := func(o object) {
 		count, _ := strconv.ParseInt(o.Data["count"], 10, 64) // 0 counts as a loss
 		revision, _ := strconv.ParseInt(o.Metadata.ResourceVersion, 10, 64)
@@ -125,12 +125,12 @@ func (k *kubernetes) startWriter() {
 		l.clients.restoring.RLock()
 		defer l.clients.restoring.RUnlock()
 		var read, written object
-		if k.call("GET", collection+"/counter", "", &read) != nil {
+		if l.disrupted("writer kube-apiserver", k.call("GET", configMaps+"/counter", "", &read)) {
 			return
 		}
 		observe(read)
 		next := fmt.Sprintf(body, read.Metadata.ResourceVersion, known.last().count+1)
-		if k.call("PUT", collection+"/counter", next, &written) == nil {
+		if !l.disrupted("writer kube-apiserver", k.call("PUT", configMaps+"/counter", next, &written)) {
 			observe(written)
 			acknowledged()
 		}

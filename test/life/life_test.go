@@ -39,6 +39,7 @@ func TestLife_KeepsAllRules(t *testing.T) {
 	// The upgrade comes first, because the faults of the previous version cannot be fixed.
 	l.live(findEvent(t, "upgrade/rolling"))
 	l.awaitIntrudersReported()
+	l.addTeam()
 	for name := range strings.FieldsFuncSeq(*script, func(r rune) bool { return r == ',' }) {
 		l.live(findEvent(t, name))
 	}
@@ -81,12 +82,15 @@ type life struct {
 	intruders intruders
 	usage     usage
 
+	access       *accessFile // nil until the upgrade
+	voters       int         // the setting
 	corruptions  int
 	rotating     bool
 	healthySince time.Time
 	events       []string
 
 	endpoints  atomic.Pointer[[]string] // of the members
+	siteHost   atomic.Pointer[string]   // changes only while clients.restoring is held
 	background sync.WaitGroup
 
 	mu     sync.Mutex
@@ -197,17 +201,25 @@ func (l *life) await(what string, try func() error) {
 // requestTimeout limits one request, or one step of a client.
 const requestTimeout = 10 * time.Second
 
-// repeat runs the step of a client in the background, until the test ends or fails.
-func (l *life) repeat(interval time.Duration, step func(context.Context)) {
+// repeat runs the step of a client in the background, until the test ends or fails. Its result
+// stops the client earlier, and waits for the step in flight.
+func (l *life) repeat(interval time.Duration, step func(context.Context)) (stop func()) {
+	running, cancel := context.WithCancel(l.t.Context())
+	stopped := make(chan struct{})
 	l.background.Go(func() {
+		defer close(stopped)
 		pace := time.NewTicker(interval)
 		defer pace.Stop()
-		for ; l.t.Context().Err() == nil && !l.t.Failed(); <-pace.C {
+		for ; running.Err() == nil && !l.t.Failed(); <-pace.C {
 			ctx, cancel := context.WithTimeout(l.t.Context(), requestTimeout)
 			step(ctx)
 			cancel()
 		}
 	})
+	return func() {
+		cancel()
+		<-stopped
+	}
 }
 
 // awaitRequest is await for an attempt that sends requests.

@@ -33,6 +33,9 @@ const clientPort, peerPort, caPort, metricsPort = ":21379", ":21380", ":21381", 
 // memoryBytes is the setting memory-bytes. It is small, so that the caches fill early.
 const memoryBytes = 256 << 20
 
+// electionTimeout is longer than the default, which spares elections on a machine that runs a dozen programs.
+const electionTimeout = 2 * time.Second
+
 // reserveNetwork finds loopback addresses that no other life uses, by listening at the first one.
 func (l *life) reserveNetwork() {
 	l.await("a loopback network is free", func() error {
@@ -65,6 +68,11 @@ func (l *life) newMachine(name, program string) *machine {
 	return &machine{service: l.newService(name, 2), host: l.newHost(), program: program}
 }
 
+// newNumberedMachine returns one of the current version, with a name that none has had.
+func (l *life) newNumberedMachine(name string) *machine {
+	return l.newMachine(fmt.Sprint(name, l.hosts+1), l.cleatd())
+}
+
 func (m *machine) dataDir() string  { return m.life.path(m.name) }
 func (m *machine) socket() string   { return m.life.path(m.name + ".sock") }
 func (m *machine) settings() string { return m.life.path(m.name + ".toml") }
@@ -75,8 +83,8 @@ func (m *machine) configure(more string) {
 		m.name, m.dataDir(), m.socket(), m.host)
 	text += fmt.Sprintf("listen-client = %q\nlisten-peer = %q\nlisten-ca = %q\nlisten-metrics = %q\n",
 		m.host+clientPort, m.host+peerPort, m.host+caPort, m.host+metricsPort)
-	// The longer timeout spares elections on a machine that runs a dozen programs.
-	text += fmt.Sprintf("election-timeout = \"2s\"\nmemory-bytes = %d\nreserve-bytes = %d\n", memoryBytes, 16<<20)
+	text += fmt.Sprintf("election-timeout = \"%v\"\nmemory-bytes = %d\nreserve-bytes = %d\n",
+		electionTimeout, memoryBytes, 16<<20)
 	m.life.writeFile(m.name+".toml", text+more)
 }
 
@@ -98,8 +106,11 @@ func (m *machine) outsideSettings() string {
 
 // configureMember writes the settings of a member of the first site.
 func (m *machine) configureMember(hashInterval time.Duration) {
-	l := m.life
-	m.configure(m.outsideSettings() + fmt.Sprintf(`join = ["%s"]
+	l, more := m.life, m.outsideSettings()
+	if l.voters > 0 {
+		more += fmt.Sprintf("voters = %d\n", l.voters)
+	}
+	m.configure(more + fmt.Sprintf(`join = ["%s"]
 cluster-token-file = %q
 continuous-backup-to = %q
 continuous-backup-keep = "%v"
@@ -108,6 +119,14 @@ hash-interval = "%v"
 repairs-per-day = 100
 `, strings.Join(l.addresses(peerPort), `", "`), l.path("cluster-token"), l.path("backups"), backupWindow,
 		l.recipient, hashInterval))
+}
+
+// reloadMembers gives all members the current addresses and number of voters.
+func (l *life) reloadMembers() {
+	for _, m := range l.members {
+		m.configureMember(hashInterval)
+		m.cleatd("reload")
+	}
 }
 
 // hashInterval lets members compare their data between any two events.

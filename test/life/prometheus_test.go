@@ -51,9 +51,9 @@ scrape_configs:
     scheme: https
     tls_config: {ca_file: corp.crt, cert_file: prom/prom.crt, key_file: prom/prom.key}
     file_sd_configs: [{files: [targets/members.json], refresh_interval: %[1]v}]
-  - {job_name: site, static_configs: [{targets: [%q]}]}
+  - {job_name: site, file_sd_configs: [{files: [targets/site.json], refresh_interval: %[1]v}]}
   - {job_name: agent, static_configs: [{targets: [%q]}]}
-`, scrapeInterval, l.site.host+metricsPort, l.agent.host+metricsPort))
+`, scrapeInterval, l.agent.host+metricsPort))
 	l.must(os.Mkdir(l.path("targets"), 0o700))
 	l.newService("prometheus", 0).start(testprocess.Program(l.t, ".build/prometheus"),
 		"--config.file", config, "--storage.tsdb.path", l.path("prometheus"), "--web.listen-address", p.address,
@@ -75,8 +75,8 @@ func (p *prometheus) issueCertificate(flags ...string) {
 	p.life.members[0].ctl(append([]string{"cert", "issue", "prom", "--out", p.life.path("prom")}, flags...)...)
 }
 
-func (p *prometheus) setTargets(addresses []string) {
-	p.life.writeFile("targets/members.json", `[{"targets": ["`+strings.Join(addresses, `", "`)+`"]}]`)
+func (p *prometheus) setTargets(file string, addresses ...string) {
+	p.life.writeFile("targets/"+file+".json", `[{"targets": ["`+strings.Join(addresses, `", "`)+`"]}]`)
 }
 
 // series is one result of a query.
@@ -126,15 +126,16 @@ func (p *prometheus) awaitAlert(name, labels string) {
 	p.life.count("alerts that showed a fault: "+name, 1)
 }
 
-// checkQuiet fails if an alert was in one of the states within a time before now, or if Prometheus
-// lacks a target. Two alerts are true of the healthy cluster, so their metrics are checked instead:
-// the handshakes of one host fail, the intruders', and each corruption was one repair.
-func (p *prometheus) checkQuiet(states string, within time.Duration) error {
+// checkQuiet fails if an unexpected alert was in one of the states within a time before now, or if
+// Prometheus lacks a target. Two alerts are true of the healthy cluster, so their metrics are checked
+// instead: the handshakes of one host fail, the intruders', and each corruption was one repair.
+func (p *prometheus) checkQuiet(states string, within time.Duration, expected ...string) error {
+	exempt := strings.Join(append(expected, "CleatHandshakesFail", "CleatMemberRepaired"), "|")
 	found, err := p.query(fmt.Sprintf(`
-		last_over_time(ALERTS{alertstate=~%[1]q, alertname!~"CleatHandshakesFail|CleatMemberRepaired"}[%[2]dms])
+		last_over_time(ALERTS{alertstate=~%[1]q, alertname!~%[5]q}[%[2]dms])
 		or last_over_time(cleat_tls_failing_clients[%[2]dms]) > 1
 		or last_over_time(cleat_repairs_recent[%[2]dms]) > %[3]d
 		or absent(count(count_over_time(up[%[2]dms])) == %[4]d)`,
-		states, max(within, 2*scrapeInterval).Milliseconds(), p.life.corruptions, len(p.life.machines())))
+		states, max(within, 2*scrapeInterval).Milliseconds(), p.life.corruptions, len(p.life.machines()), exempt))
 	return errors.Join(err, require(len(found) == 0, "Prometheus has %v", found))
 }
