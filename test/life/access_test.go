@@ -117,7 +117,6 @@ func (l *life) changeAccess() {
 	for _, m := range append(slices.Clone(l.members), l.site) {
 		readers[m] = l.connect(guest, m.host+clientPort)
 	}
-	l.members[0].ctl("put", reportKey, "permitted")
 	for m, c := range readers {
 		defer c.Close()
 		l.violated("before the grant, "+m.name, l.checkDenied(c))
@@ -130,6 +129,11 @@ func (l *life) changeAccess() {
 	watches := map[*machine]clientv3.WatchChan{}
 	for m, c := range readers {
 		watches[m] = l.watchReport(m, c)
+	}
+	l.members[0].ctl("put", reportKey, "permitted")
+	for m, watch := range watches {
+		response, _ := l.receive(m, watch)
+		l.must(require(len(response.Events) == 1, "the watch at %s has got %+v", m.name, response))
 	}
 
 	l.members[0].ctl("user", "add", "stray", "--no-password") // which the file lacks
@@ -144,7 +148,8 @@ func (l *life) changeAccess() {
 		}
 	}
 	for m, watch := range watches {
-		l.violated("the watch at "+m.name, awaitCancellation(watch))
+		response, open := l.receive(m, watch) // etcd's client hides the reason of a cancellation
+		l.must(require(!open, "the watch at %s is not canceled, and has got %v", m.name, response.Events))
 	}
 	l.violated("after the loss of the permission, the second site", l.checkDenied(readers[l.site]))
 	l.awaitClients()
@@ -161,24 +166,18 @@ func (l *life) checkDenied(c *clientv3.Client) error {
 func (l *life) watchReport(m *machine, c *clientv3.Client) clientv3.WatchChan {
 	l.awaitRequest(m.name+" permits a read", func(ctx context.Context) error { return errorOf(c.Get(ctx, reportKey)) })
 	watch := c.Watch(l.t.Context(), reportKey, clientv3.WithCreatedNotify())
-	select {
-	case response := <-watch:
-		l.must(require(response.Created && response.Err() == nil, "%s refuses a watch: %v", m.name, response.Err()))
-	case <-time.After(patience):
-		l.must(fmt.Errorf("%s does not confirm a watch", m.name))
-	}
+	response, _ := l.receive(m, watch)
+	l.must(require(response.Created && response.Err() == nil, "%s refuses a watch: %v", m.name, response.Err()))
 	return watch
 }
 
-// awaitCancellation fails unless a watch is canceled for its permission, without any further event.
-func awaitCancellation(watch clientv3.WatchChan) error {
+func (l *life) receive(m *machine, watch clientv3.WatchChan) (response clientv3.WatchResponse, open bool) {
 	select {
-	case response := <-watch:
-		denied := strings.Contains(fmt.Sprint(response.Err()), rpctypes.ErrPermissionDenied.Error()) // it arrives as text
-		return require(denied && len(response.Events) == 0, "it has got %v and %v", response.Events, response.Err())
+	case response, open = <-watch:
 	case <-time.After(patience):
-		return errors.New("it is not canceled")
+		l.must(fmt.Errorf("the watch at %s stays silent", m.name))
 	}
+	return response, open
 }
 
 func (l *life) connectTeam(m *machine) *clientv3.Client {
