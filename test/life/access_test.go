@@ -75,7 +75,8 @@ func (l *life) applyAccess() {
 
 func (m *machine) diffAccess() error {
 	l := m.life
-	_, _, err := l.try("root", l.cleatctl(), "--socket", m.socket(), "access", "diff", l.path("access.json"), "--exit-code")
+	_, _, err := l.try("root", l.cleatctl(), "--socket", m.socket(),
+		"access", "diff", l.path("access.json"), "--exit-code")
 	return err
 }
 

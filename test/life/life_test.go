@@ -46,12 +46,14 @@ func TestLife_KeepsAllRules(t *testing.T) {
 	if *script != "" {
 		return
 	}
-	for all := newDeck(l.seed, kinds); time.Since(began) < *duration*3/4; {
+	// The first round is completed even on a slow machine, so that each life has every kind.
+	all := newDeck(l.seed, kinds)
+	for drawn := 0; drawn < len(kinds) || time.Since(began) < *duration*3/4; drawn++ {
 		l.live(all.draw())
 	}
 	// A restart hides a leak, so no event of the last quarter restarts a process of cleat.
 	l.usage.calmFrom = len(l.usage.samples)
-	for calm := newDeck(l.seed, harmlessKinds()); time.Since(began) < *duration; {
+	for calm, from := newDeck(l.seed, harmlessKinds()), time.Now(); time.Since(from) < *duration/4; {
 		l.live(calm.draw())
 	}
 	l.checkLevels()
