@@ -115,7 +115,7 @@ func (l *life) replaceMachine() {
 		m.cleatd("reload")
 	}
 	l.publishAddresses()
-	l.kubernetes.restartAPIServer()
+	l.reconnectClients()
 }
 
 // corruptTables corrupts a running member. A short hash-interval stands for the day after which the

@@ -165,6 +165,14 @@ func (l *life) publishAddresses() {
 	}
 }
 
+// reconnectClients gives new addresses to kube-apiserver, which reads them only at its start, and to
+// the application's login, which gets them only with a renewal.
+func (l *life) reconnectClients() {
+	l.kubernetes.restartAPIServer()
+	l.members[0].awaitStatus("three voters run", checkVoters)
+	l.run("app", l.cleatctl(), "renew", "--all", "--force")
+}
+
 func (l *life) testIdentity() {
 	l.members[0].ctl("backup", "verify", "--identity", l.path("identity.txt"))
 }

@@ -77,7 +77,7 @@ func (l *life) forceTakeOver() {
 	second.start()
 	third.start()
 	l.kubernetes.awaitLoss(lost.configMap)
-	l.kubernetes.restartAPIServer()
+	l.reconnectClients()
 
 	l.must(os.RemoveAll(l.path("home", "follow")))
 	l.logFollowIn()

@@ -117,7 +117,7 @@ func (l *life) retire(old, fresh *machine) {
 	l.members[slices.Index(l.members, old)] = fresh
 	l.reloadMembers()
 	l.publishAddresses()
-	l.kubernetes.restartAPIServer()
+	l.reconnectClients()
 }
 
 // rebootInTurn lets all members ask for a reboot at once. Like systemctl reboot, the command only
