@@ -165,12 +165,12 @@ func (l *life) publishAddresses() {
 	}
 }
 
-// reconnectClients gives new addresses to kube-apiserver, which reads them only at its start, and to
-// the application's login, which gets them only with a renewal.
+// reconnectClients gives new addresses to kube-apiserver, which reads them only at its start. It also
+// does for the application's login what its hourly timer would.
 func (l *life) reconnectClients() {
 	l.kubernetes.restartAPIServer()
 	l.members[0].awaitStatus("three voters run", checkVoters)
-	l.run("app", l.cleatctl(), "renew", "--all", "--force")
+	l.run("app", l.cleatctl(), "renew", "--all")
 }
 
 func (l *life) testIdentity() {
