@@ -25,8 +25,9 @@ import (
 
 const (
 	// maxCPUTime limits a run, in seconds. The clock stands still while anybody
-	// runs, so that a loop without a pause never ends.
-	maxCPUTime = 60
+	// runs, so that a loop without a pause never ends. The longest runs wait 1,200 election
+	// timeouts for the removal of a lost standby, which takes more than a minute.
+	maxCPUTime = 240
 	ruleRuns   = "the simulator neither crashes nor spins"
 )
 
