@@ -3,6 +3,7 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -274,7 +275,8 @@ func (m *machine) clusterID() uint64 {
 		Cluster string `json:"cluster_id"`
 	}
 	text, _ := os.ReadFile(m.path("data/member.json")) // it may be missing
-	_ = json.Unmarshal(text, &member)
+	// As for cleatd, a flipped bit in the final newline does no harm.
+	_ = json.NewDecoder(bytes.NewReader(text)).Decode(&member)
 	id, _ := strconv.ParseUint(member.Cluster, 16, 64)
 	return id
 }
