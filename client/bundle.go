@@ -133,7 +133,7 @@ func (b *Bundle) Endpoints() []string {
 }
 
 // SetEndpoints stores the members' client URLs as the cluster reports them now. A renewal
-// and a refresh do that too. It changes nothing if the user has named the endpoints at the login.
+// does that too. It changes nothing if the user has named the endpoints at the login.
 func (b *Bundle) SetEndpoints(reported []string) error {
 	b.writing.Lock()
 	defer b.writing.Unlock()

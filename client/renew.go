@@ -198,7 +198,7 @@ func (r *Renewer) record(b *Bundle, err error) {
 // refreshInterval is how often a bundle is refreshed between renewals.
 const refreshInterval = time.Hour
 
-// Refresh gets the current root certificates and the members' addresses from a member, and
+// Refresh gets the current root certificates and the addresses of new members from a member, and
 // stores them. So a new root is trusted before the old one is removed, and new machines are
 // known before the last old one is replaced. The error is ErrCluster if no member is trusted
 // any more, a [*Refused], or that of the network or the disk.
@@ -226,7 +226,18 @@ func (b *Bundle) Refresh(ctx context.Context) error {
 	if after := certificate.Encode(roots...); !bytes.Equal(after, before) {
 		err = b.replace(rootsFile, after)
 	}
-	return errors.Join(err, b.SetEndpoints(got.Endpoints))
+	return errors.Join(err, b.addEndpoints(got.Endpoints))
+}
+
+// addEndpoints removes no address, because the member that has reported these may be cut off or
+// superseded. A renewal needs a quorum, and so replaces the list.
+func (b *Bundle) addEndpoints(reported []string) error {
+	about, err := b.info()
+	if err != nil || len(reported) == 0 {
+		return err
+	}
+	unreported := slices.DeleteFunc(about.Members, func(e string) bool { return slices.Contains(reported, e) })
+	return b.SetEndpoints(slices.Concat(reported, unreported))
 }
 
 // refresh calls Refresh if that is due. While the certificate is not

@@ -249,6 +249,10 @@ func TestClientRenewal_FollowsTheReplacementOfAllMachines(t *testing.T) {
 	if err := b.Refresh(t.Context()); err != nil {
 		t.Fatal(err)
 	}
+	c.others = nil // as at a member that is cut off
+	if err := b.Refresh(t.Context()); err != nil || len(b.Endpoints()) != 2 {
+		t.Fatalf("the endpoints are %v: %v", b.Endpoints(), err)
+	}
 	c.close(t)
 	c.open(t, strings.Replace(c.address, "127.0.0.1", "127.0.0.2", 1), func(h http.Handler) http.Handler { return h })
 	if err := b.Renew(t.Context()); err != nil {

@@ -23,8 +23,8 @@ func renewCommand() *cli.Command {
 		Description: `Renews the certificate of the current context, or of --context, if it is due: at a
 random point between 50 and 80 % of its lifetime. The new certificate has a new private
 key and the same name and lifetime, but expires with the CA at the latest. An expired
-certificate cannot be renewed; log in again. A context that is not due gets the current
-addresses of the members and the current root certificates.
+certificate cannot be renewed; log in again. A context that is not due gets the
+addresses of new members, and the current root certificates.
 
 Applications on cleat's Go client load the new files without a restart. Most other
 clients read them only once: restart those before the old certificate expires.
