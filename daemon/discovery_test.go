@@ -232,10 +232,10 @@ func TestDiscovery_NewMachinesWaitForTheRecoveryOfTheSurvivor(t *testing.T) {
 	members[1].awaitVoter()
 	must(t, members[1].shutdown())
 	must(t, os.RemoveAll(options[1].Config.DataDir))
-	startWaiting(t, options[1], options[0].Config.ListenPeer+" is a member, but its cluster has no quorum")
+	startWaiting(t, options[1], options[0].Config.ListenPeer+" is a member without a quorum")
 	testprocess.Eventually(t, "the survivor knows that the machine is empty", func() error {
 		_, found := members[0].memberStatus()
-		if why := found["two"].GetUnreached(); !strings.Contains(why, "has no data, and waits for a cluster") {
+		if why := found["two"].GetUnreached(); !strings.Contains(why, "is in no cluster, and waits") {
 			return errors.New(why)
 		}
 		return nil

@@ -136,7 +136,8 @@ func (a *Authority) PeerDialTLS(member uint64) *tls.Config {
 		},
 		VerifyConnection: func(c tls.ConnectionState) error {
 			if isNewcomer(c) {
-				return &Refusal{ReasonUnknownAuthority, "the machine there has no data, and waits for a cluster"}
+				return &Refusal{ReasonUnknownAuthority, "the machine there is in no cluster, and waits for one: " +
+					"cleatctl status there says whether it has kept any data"}
 			}
 			if err := a.trust.verifyPeer(c); err != nil || member == 0 {
 				return err

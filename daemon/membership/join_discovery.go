@@ -193,23 +193,22 @@ func (s *Search) object(ctx context.Context, g group, responses map[string]error
 
 // whyNotFound returns what the founding waits for, or nil if this machine is to do it now.
 func (s *Search) whyNotFound(g group, own string, responses map[string]error, objection error) error {
-	addresses := slices.Sorted(maps.Keys(responses))
-	for _, address := range addresses {
-		// That member may have the newest data, so the advice to restore or to found would be wrong.
-		if reason.Is(responses[address], reason.NoQuorum) && !s.rejoins && slices.Contains(g.addresses, address) {
-			return fmt.Errorf("%s is a member, but its cluster has no quorum; cleatctl status there says what to do", address)
-		}
-	}
-	var problems []string
-	if objection != nil {
-		problems = append(problems, objection.Error())
-	}
-	for _, address := range addresses {
+	var survivors, problems []string
+	for _, address := range slices.Sorted(maps.Keys(responses)) {
 		counts := slices.Contains(g.addresses, address) || slices.Contains(s.peers, address)
-		if err := responses[address]; err != nil && counts {
+		switch err := responses[address]; {
+		case err == nil || !counts:
+		case reason.Is(err, reason.NoQuorum):
+			survivors = append(survivors, address+" is a member without a quorum, and cleatctl status there says what to do")
+		default:
 			problems = append(problems, fmt.Sprintf("%s: %s", address, status.Convert(err).Message()))
 		}
 	}
+	// A survivor may have newer data than the backup that the objection advises to restore.
+	if objection != nil && (len(survivors) == 0 || s.rejoins) {
+		problems = slices.Insert(problems, 0, objection.Error())
+	}
+	problems = append(survivors, problems...)
 	voters := s.settings.Config().Voters
 	switch {
 	case len(problems) > 0:

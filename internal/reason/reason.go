@@ -61,7 +61,7 @@ const (
 	ClocksDiffer Reason = "CLOCKS_DIFFER"
 	// NameTaken means that a member has the name of the machine that joins. See [NameHolder].
 	NameTaken Reason = "NAME_TAKEN"
-	// NoQuorum means that a member with the cluster token has been found, whose cluster has no quorum.
+	// NoQuorum means that a member with the cluster token has been found, but reaches no quorum.
 	NoQuorum Reason = "NO_QUORUM"
 
 	// LoginTokenMalformed means that the client cannot parse a token, and has sent nothing.

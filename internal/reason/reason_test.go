@@ -116,6 +116,7 @@ func TestReasons_KeepTheirSpelling(t *testing.T) {
 		TokenMalformed:       "TOKEN_MALFORMED",
 		TokenOfOtherCluster:  "TOKEN_OF_OTHER_CLUSTER",
 		TokenOfOtherKind:     "TOKEN_OF_OTHER_KIND",
+		NoQuorum:             "NO_QUORUM",
 		TokenUnknown:         "TOKEN_UNKNOWN",
 		TokenExpired:         "TOKEN_EXPIRED",
 		TokenUsedUp:          "TOKEN_USED_UP",
