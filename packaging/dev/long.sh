@@ -3,12 +3,14 @@
 #
 # Runs the parts of `make long` that have not yet passed on this commit. A part that fails
 # does not stop the others. Each leaves its output in .build/long/COMMIT/PART.log, and one
-# that passes also leaves PART.passed. With uncommitted changes, no pass counts.
+# that passes also leaves PART.passed. A pass with uncommitted changes, or with a variable
+# that changes a part, does not count for a later run.
 #   long.sh TAGS [PART...]
 set -uo pipefail
 cd "$(dirname "$0")/../.."
 tags=$1
 shift
+unset MAKEFLAGS # make -i would hide the failure of a part
 
 go_test() { bash packaging/dev/named.sh -tags "$tags,integration" "$@"; }
 # The tags do not apply to the programs of other projects.
@@ -18,8 +20,13 @@ parts=(sessions buckets compat daemon soak join storage dapr vitess fleet life
 	kubernetes kubernetes-storage kubernetes-bench compare-memory compare-failures compare-teams)
 
 run_part() {
+	if [[ $1 =~ ^(kubernetes|compare-.*)$ && $EUID != 0 ]]; then
+		echo "the part $1 needs root" >&2 # its tests would skip themselves
+		return 1
+	fi
 	case $1 in
 	sessions)
+		make versions
 		go_test ./test/session -long-leases -all-forms -renewals 100
 		;;
 	buckets)
@@ -48,7 +55,7 @@ run_part() {
 		go_test ./raft/internal/storage -run IsRefusedOrWhole -every-bit
 		;;
 	kubernetes)
-		make node helm image ARCHES="$(go env GOHOSTARCH)"
+		make node helm image minio ARCHES="$(go env GOHOSTARCH)"
 		foreign_go test -C test/kubernetes -timeout 90m -count 1 -v . -rounds 20
 		foreign_go test -C test/kubernetes -count 1 ./schema
 		;;
@@ -79,7 +86,10 @@ checked_out() {
 
 commit=$(checked_out)
 results=.build/long/$commit
-[ "$commit" != uncommitted ] || rm -rf "$results"
+if [ "$commit" = uncommitted ] || env | grep -qE '^(FOR|SEED|SEQUENCES|SOAK|STORES|FAULTS|ROWS|UNCAPPED|PHASE)='; then
+	results=.build/long/once
+	rm -rf "$results"
+fi
 mkdir -p "$results"
 
 code=0
