@@ -175,8 +175,8 @@ func tokenCreate(ctx context.Context, s *connect.Session, request *admin.CreateT
 	return nil
 }
 
-// noteMissingUser says if a login would succeed, and every request then be refused. The token
-// exists by now, so a failure to find that out is none of the command.
+// noteMissingUser warns if the login would succeed, but all its requests would be denied. It
+// ignores errors, because the token has already been created.
 func noteMissingUser(ctx context.Context, s *connect.Session, name string) {
 	if status, err := s.AuthStatus(ctx); err != nil || !status.Enabled {
 		return
