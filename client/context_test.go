@@ -207,6 +207,10 @@ func TestBundle_AddressesOfOtherMembers(t *testing.T) {
 	if got := strings.Join(a.caAddresses(), " "); got != "[fd00::1]:77 b:77 c:77" {
 		t.Errorf("CA addresses %s", got)
 	}
+	a.Door = "retired:77"
+	if got := strings.Join(a.caAddresses(), " "); got != "[fd00::1]:77 b:77 c:77 retired:77" {
+		t.Errorf("after the machine of the login has left: CA addresses %s", got)
+	}
 	for _, c := range []struct{ advertised, caAddress, want string }{
 		{"https://127.0.0.1:2379", "127.0.0.1:2381", "https://127.0.0.1:2379"},
 		{"https://127.0.0.1:2379", "db:2381", "https://db:2379"},

@@ -34,8 +34,8 @@ const (
 var ErrExpired = errors.New("client: the certificate has expired")
 
 // Renew replaces the certificate, whether it is due or not, with one for a new
-// private key. It asks the member that issued it first, then the others. The error
-// is ErrExpired, ErrCluster, a [*Refused], or that of the network or the disk; the
+// private key, and stores the members' addresses. It asks one member after the other. The
+// error is ErrExpired, ErrCluster, a [*Refused], or that of the network or the disk; the
 // bundle is then unchanged.
 func (b *Bundle) Renew(ctx context.Context) error {
 	leaf := b.Certificate()
@@ -94,14 +94,15 @@ func (b *Bundle) callMember(ctx context.Context, address, path string, q *caRequ
 	return callCA(ctx, address, path, config, q)
 }
 
-// caAddresses returns the CA listener of the login, then those of the other members,
-// assuming the same port.
+// caAddresses returns the CA listeners of the members, assuming the port of the login. The address
+// of the login comes first, unless the cluster no longer reports its host: another cluster with
+// the same CA, such as a restored copy, may run there by now.
 func (a bundleInfo) caAddresses() []string {
 	_, port, err := net.SplitHostPort(a.Door)
 	if err != nil {
 		return nil
 	}
-	addresses := []string{a.Door}
+	var addresses []string
 	for _, endpoint := range a.Endpoints {
 		parsed, err := url.Parse(endpoint)
 		if err != nil || parsed.Hostname() == "" {
@@ -111,7 +112,10 @@ func (a bundleInfo) caAddresses() []string {
 			addresses = append(addresses, address)
 		}
 	}
-	return addresses
+	if !a.Fixed && !slices.Contains(addresses, a.Door) {
+		return append(addresses, a.Door)
+	}
+	return slices.Insert(slices.DeleteFunc(addresses, func(address string) bool { return address == a.Door }), 0, a.Door)
 }
 
 // Keep renews the certificate whenever it is due, until ctx is done, and retries with
@@ -198,9 +202,9 @@ func (r *Renewer) record(b *Bundle, err error) {
 // refreshInterval is how often a bundle is refreshed between renewals.
 const refreshInterval = time.Hour
 
-// Refresh gets the current root certificates and the addresses of new members from a member, and
-// stores them. So a new root is trusted before the old one is removed, and new machines are
-// known before the last old one is replaced. The error is ErrCluster if no member is trusted
+// Refresh stores the current root certificates, so that a new root is trusted before the old one
+// is removed. If a member has a new address, it also calls Renew, which stores the addresses
+// before the last known machine is replaced. The error is ErrCluster if no member is trusted
 // any more, a [*Refused], or that of the network or the disk.
 func (b *Bundle) Refresh(ctx context.Context) error {
 	about, err := b.info()
@@ -212,7 +216,7 @@ func (b *Bundle) Refresh(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	got, _, err := b.callMembers(ctx, about, "/cleat/v1/roots", nil)
+	got, address, err := b.callMembers(ctx, about, "/cleat/v1/roots", nil)
 	if err != nil {
 		return err
 	}
@@ -226,18 +230,17 @@ func (b *Bundle) Refresh(ctx context.Context) error {
 	if after := certificate.Encode(roots...); !bytes.Equal(after, before) {
 		err = b.replace(rootsFile, after)
 	}
-	return errors.Join(err, b.addEndpoints(got.Endpoints))
-}
-
-// addEndpoints removes no address, because the member that has reported these may be cut off or
-// superseded. A renewal needs a quorum, and so replaces the list.
-func (b *Bundle) addEndpoints(reported []string) error {
-	about, err := b.info()
-	if err != nil || len(reported) == 0 {
+	if err != nil || !about.lacks(got.Endpoints, address) {
 		return err
 	}
-	unreported := slices.DeleteFunc(about.Members, func(e string) bool { return slices.Contains(reported, e) })
-	return b.SetEndpoints(slices.Concat(reported, unreported))
+	// The member that has responded may be cut off or superseded. One that renews has a quorum.
+	return b.Renew(ctx)
+}
+
+// lacks reports whether the member at address has reported an endpoint that the bundle should have.
+func (a bundleInfo) lacks(reported []string, address string) bool {
+	isNew := func(endpoint string) bool { return !slices.Contains(a.Endpoints, endpoint) }
+	return !a.Fixed && len(reported) > 0 && slices.ContainsFunc(reachableEndpoints(reported, address), isNew)
 }
 
 // refresh calls Refresh if that is due. While the certificate is not
@@ -246,12 +249,14 @@ func (r *Renewer) refresh(ctx context.Context, b *Bundle, report func(*Bundle, e
 	if time.Now().Before(r.refreshed[b.dir]) {
 		return
 	}
-	next := refreshInterval
+	next, before := refreshInterval, b.Certificate()
 	if err := b.Refresh(ctx); err != nil {
 		next = maxRetry
 		if errors.Is(err, ErrCluster) {
 			report(b, err)
 		}
+	} else if !b.Certificate().Equal(before) {
+		report(b, nil)
 	}
 	if r.refreshed == nil {
 		r.refreshed = map[string]time.Time{}

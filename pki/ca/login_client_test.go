@@ -12,6 +12,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -245,13 +246,16 @@ func TestClientRenewal_UsesAnotherMemberWhenOneIsDown(t *testing.T) {
 func TestClientRenewal_FollowsTheReplacementOfAllMachines(t *testing.T) {
 	c := startLogin(t)
 	b := c.in(t, pki.TokenRequest{Client: "alice"})
-	c.others = []string{"https://127.0.0.2:2379"}
-	if err := b.Refresh(t.Context()); err != nil {
-		t.Fatal(err)
+	for _, replacement := range []string{"https://127.0.0.3:2379", "https://127.0.0.2:2379"} {
+		c.others = []string{replacement}
+		if err := b.Refresh(t.Context()); err != nil || !slices.Equal(b.Endpoints()[1:], c.others) {
+			t.Fatalf("the endpoints are %v: %v", b.Endpoints(), err)
+		}
 	}
-	c.others = nil // as at a member that is cut off
-	if err := b.Refresh(t.Context()); err != nil || len(b.Endpoints()) != 2 {
-		t.Fatalf("the endpoints are %v: %v", b.Endpoints(), err)
+	c.others = nil // as at a member that was recovered by mistake
+	renewed := b.Certificate()
+	if err := b.Refresh(t.Context()); err != nil || len(b.Endpoints()) != 2 || !b.Certificate().Equal(renewed) {
+		t.Fatalf("without a new address, the certificate or the endpoints %v have changed: %v", b.Endpoints(), err)
 	}
 	c.close(t)
 	c.open(t, strings.Replace(c.address, "127.0.0.1", "127.0.0.2", 1), func(h http.Handler) http.Handler { return h })

@@ -23,8 +23,9 @@ func renewCommand() *cli.Command {
 		Description: `Renews the certificate of the current context, or of --context, if it is due: at a
 random point between 50 and 80 % of its lifetime. The new certificate has a new private
 key and the same name and lifetime, but expires with the CA at the latest. An expired
-certificate cannot be renewed; log in again. A context that is not due gets the
-addresses of new members, and the current root certificates.
+certificate cannot be renewed; log in again. A context that is not due gets the current
+root certificates. It is renewed early if a member has a new address, because a renewal
+also stores the members' addresses.
 
 Applications on cleat's Go client load the new files without a restart. Most other
 clients read them only once: restart those before the old certificate expires.
@@ -95,15 +96,15 @@ func (r renewRun) once(names []string) error {
 			failed = append(failed, connect.ExplainContext(name, err))
 			continue
 		}
-		due := r.c.Bool("force") || !time.Now().Before(b.RenewAt()) || time.Now().After(b.Certificate().NotAfter)
-		if due {
+		before := b.Certificate()
+		if r.c.Bool("force") || !time.Now().Before(b.RenewAt()) || time.Now().After(before.NotAfter) {
 			connect.Dialer{Endpoints: b.Endpoints(), Files: b.Files(), Context: name}.Remember(r.c)
 			err = b.Renew(r.c.Context)
 		} else if refreshed := b.Refresh(r.c.Context); errors.Is(refreshed, client.ErrCluster) {
 			err = refreshed // other errors can wait until the certificate is due
 		}
 		if err == nil {
-			err = r.printResult(name, b, due)
+			err = r.printResult(name, b, !b.Certificate().Equal(before))
 		} else {
 			err = connect.ExplainRenewError(name, err)
 		}
