@@ -92,7 +92,8 @@ func failedStart(path string) string {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()
-	text, err := exec.CommandContext(ctx, "systemctl", "show", "--property=ActiveState,Result,StatusText", "cleatd.service").Output()
+	const properties = "--property=ActiveState,Result,ExecMainStatus,StatusText"
+	text, err := exec.CommandContext(ctx, "systemctl", "show", properties, "cleatd.service").Output()
 	_, reason, _ := strings.Cut(string(text), "StatusText=")
 	reason, _, _ = strings.Cut(reason, "\n")
 	if err != nil || !strings.Contains(string(text), "ActiveState=failed") {
@@ -100,7 +101,8 @@ func failedStart(path string) string {
 	}
 	// Each connection to the socket has started the member again, so systemd may refuse another start.
 	const start = "then run: systemctl reset-failed cleatd.service cleatd.socket && systemctl start cleatd"
-	if strings.Contains(string(text), "Result=start-limit-hit") { // the last run has not failed
+	// Newer versions of systemd report that limit after a failed run too.
+	if strings.Contains(string(text), "Result=start-limit-hit") && strings.Contains(string(text), "ExecMainStatus=0\n") {
 		return "cleatd was started too often, and systemd refuses another start: " +
 			"check journalctl -u cleatd for what has restarted it; " + start
 	}

@@ -166,7 +166,8 @@ func TestSocket_FailedStartIsExplained(t *testing.T) {
 		"a failed start":    {packaged, "ActiveState=failed\nStatusText=" + removed, "the member cannot start: " + removed + "; then run: systemctl reset-failed"},
 		"a running member":  {packaged, "ActiveState=active\nStatusText=leader", "does not exist"},
 		"no reason":         {packaged, "ActiveState=failed\nStatusText=", "then run: systemctl reset-failed"},
-		"too many starts":   {packaged, "ActiveState=failed\nResult=start-limit-hit\nStatusText=stopping", "was started too often"},
+		"too many starts":   {packaged, "ActiveState=failed\nResult=start-limit-hit\nExecMainStatus=0\nStatusText=stopping", "was started too often"},
+		"too many failures": {packaged, "ActiveState=failed\nResult=start-limit-hit\nExecMainStatus=2\nStatusText=" + removed, removed},
 		"another member":    {"/nowhere/cleat.sock", "ActiveState=failed\nStatusText=" + removed, "does not exist"},
 		"without a systemd": {packaged, "", "does not exist"},
 	} {

@@ -74,7 +74,7 @@ func (e *examination) service(u unit) {
 	case u["ExecMainStatus"] == exitCredentials: // also between two attempts to start it
 		e.add(Fault, "systemd", "journalctl -u cleatd shows why; correct the credential, then "+start,
 			"%s has failed with status %s, because systemd cannot load or decrypt one of its credentials", serviceUnit, exitCredentials)
-	case u["Result"] == "start-limit-hit": // the last run has not failed
+	case u["Result"] == "start-limit-hit" && u["ExecMainStatus"] == "0": // the last run has not failed
 		e.add(Fault, "systemd", start, "%s was started too often, and systemd refuses another start", serviceUnit)
 	case u["ActiveState"] == "failed":
 		e.add(Fault, "systemd", "correct the reason, which journalctl -u cleatd shows too; then "+start,
