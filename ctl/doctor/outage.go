@@ -55,8 +55,8 @@ func outage(s *admin.StatusResponse) (_ Finding, lastResort string) {
 			"if no leader is elected, check that the members can connect to each other's peer listeners"
 	case secondCluster(s) == nil && slices.ContainsFunc(votersOf(s), hasUnknownCA):
 		f.Mend = fmt.Sprintf("a certificate there is from a CA that this member does not know: "+
-			"if cleatctl status there shows cluster %x, that has removed this member and rotated its root CA, "+
-			"so run cleatctl invite there, and its command here with --discard", s.GetClusterId())
+			"if cleatctl status there shows cluster %x without this member, that has removed it and rotated "+
+			"its root CA, so run cleatctl invite there, and its command here with --discard", s.GetClusterId())
 		lastResort = "if it shows no such cluster, and they are lost for good, " + lastResortOf(s)
 	default:
 		f.Mend = "start cleatd there, or restore the connection"
