@@ -20,7 +20,7 @@ parts=(sessions buckets compat daemon soak join storage dapr vitess fleet life
 	kubernetes kubernetes-storage kubernetes-bench compare-memory compare-failures compare-teams)
 
 run_part() {
-	if [[ $1 =~ ^(kubernetes|compare-.*)$ && $EUID != 0 ]]; then
+	if [[ $1 =~ ^(sessions|kubernetes|compare-.*)$ && $EUID != 0 ]]; then
 		echo "the part $1 needs root" >&2 # its tests would skip themselves
 		return 1
 	fi
