@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 )
 
 var coverage = flag.String("coverage", "", "measure what a search covers, and write the profile to this `file`")
@@ -23,7 +24,11 @@ const module = "github.com/cleatd/cleat/"
 // package, with its internal packages.
 var covered = []string{"raft", "internal/state", "kv", "lease", "watch", "daemon/agent/proxy"}
 
-const minCoverage = 85
+// A search of at least longRun must execute minCoverage percent of each package.
+const (
+	longRun     = 15 * time.Minute
+	minCoverage = 85
+)
 
 func TestSimulation_CoversTheCore(t *testing.T) {
 	if *coverage == "" {

@@ -21,7 +21,7 @@ import (
 var (
 	firstSeed  = flag.Uint64("seed", 1, "seed of the first run; 0 takes one from the clock")
 	runs       = flag.Int("runs", 20, "number of seeds, unless -for is set")
-	searchFor  = flag.Duration("for", 0, "real time for which to search; from 15m on, every rare state must be reached")
+	searchFor  = flag.Duration("for", 0, "real time for which to search")
 	processors = flag.Int("processors", runtime.NumCPU(), "number of runs at the same time")
 	keepGoing  = flag.Bool("keep-going", false, "list all seeds that fail, instead of shrinking the first")
 	shrinkFor  = flag.Duration("shrink", 2*time.Minute, "how long to look for fewer faults that still fail")
@@ -31,8 +31,9 @@ var (
 	logFile    = flag.String("log", "", "`file` for the log of Replay; a search writes FILE.SEED for each run that fails, by default in a temporary directory")
 )
 
-// longRun is the search that must reach all rare states.
-const longRun = 15 * time.Minute
+// longSearch is the number of runs that must reach every rare state. The rarest states
+// occur in about one run of a hundred, so a shorter search would miss one by chance.
+const longSearch = 600
 
 // totals sums up runs.
 type totals struct {
@@ -104,7 +105,7 @@ func (s *simulator) check(t *testing.T) {
 	var table strings.Builder
 	for _, state := range slices.Sorted(maps.Keys(sum.reached)) {
 		fmt.Fprintf(&table, "\n%6d  %s", sum.reached[state], state)
-		if sum.reached[state] == 0 && *searchFor >= longRun && len(sum.failures) == 0 {
+		if sum.reached[state] == 0 && sum.runs >= longSearch && len(sum.failures) == 0 {
 			t.Errorf("never reached: %s", state)
 		}
 	}

@@ -46,6 +46,8 @@ func focusOnFleet(p *plan, d dice) {
 		p.kinds = append(p.kinds, promotionFault)
 	}
 	p.drawUpkeep()
+	// Later, a machine that was admitted and has never joined would usually block a rotation.
+	p.episodes = append(p.episodes, p.drawChange(d, rotationFault))
 	for _, k := range shuffled(d, p.kinds) {
 		p.episodes = append(p.episodes, p.drawChange(d, k))
 	}
@@ -69,6 +71,9 @@ func (p *plan) drawPrelude() {
 // before it begins, or wait for one of its steps.
 func (p *plan) drawChange(d dice, change *kind) episode {
 	e := episode{length: d.duration(3*p.timeout, 8*p.timeout), bareMajority: d.oneIn(8), drills: []func(*cluster, dice){(*cluster).checkSuccession}}
+	if change == rotationFault { // it can only finish when every member has confirmed it
+		e.length *= 4
+	}
 	add := func(k *kind, begins time.Duration, t trigger, target role) {
 		p.faults++
 		e.faults = append(e.faults, fault{

@@ -33,7 +33,7 @@ func focusOnSeats(p *plan, d dice) {
 	for _, k := range shuffled(d, append(slices.Clone(p.kinds), departureFault)) {
 		p.episodes = append(p.episodes, p.drawSeatChange(d, k, k == calmDepartureFault))
 	}
-	if standbys > 0 && deal(p, 3, true, false, false, false, false, false) {
+	if standbys > 0 && deal(p, 3, true, false) {
 		p.episodes = append(p.episodes, p.drawSeatChange(d, lostStandbyFault, true))
 	}
 }
