@@ -246,7 +246,7 @@ groups:
         expr: |
           sum by (job, instance, grpc_method) (rate(grpc_server_handled_total{job="cleat", grpc_code=~"Internal|Unavailable|DataLoss|ResourceExhausted"}[5m]))
             > 0.05 * sum by (job, instance, grpc_method) (rate(grpc_server_handled_total{job="cleat"}[5m]))
-        for: 5m
+        for: 10m
         labels: {severity: warning}
         annotations:
           summary: "More than 5% of {{ $labels.grpc_method }} requests to cleat member {{ $labels.instance }} fail."

@@ -760,3 +760,11 @@ tests:
               summary: "batch is near its limit in cleat (write_rate)."
               description: "At the limit, its requests are refused or delayed. cleatctl status has the next step."
               runbook_url: "https://github.com/cleatd/cleat/blob/main/docs/operate/alerts.md#cleatteamnearlimit"
+
+  - name: two failures among few requests
+    interval: 1m
+    input_series:
+      - {series: 'grpc_server_handled_total{job="cleat", instance="a", grpc_method="Put", grpc_code="OK"}', values: '0+1x30'}
+      - {series: 'grpc_server_handled_total{job="cleat", instance="a", grpc_method="Put", grpc_code="Unavailable"}', values: '0x9 1x2 2x17'}
+    alert_rule_test:
+      - {eval_time: 16m, alertname: CleatFailedRequests, exp_alerts: []}
