@@ -247,8 +247,9 @@ func mask(request, response proto.Message) {
 			reply.Token = "a token"
 		}
 	case *pb.LeaseTimeToLiveResponse:
-		// The time that is left differs.
-		if reply.TTL >= 0 && reply.TTL > reply.GrantedTTL-int64(timeout.Seconds()) && reply.TTL <= reply.GrantedTTL {
+		// The time that is left differs. The long leases of a random run may last for all of it.
+		elapsed := max(int64(timeout.Seconds()), reply.GrantedTTL/10)
+		if reply.TTL >= 0 && reply.TTL > reply.GrantedTTL-elapsed && reply.TTL <= reply.GrantedTTL {
 			reply.TTL = reply.GrantedTTL
 		}
 		slices.SortFunc(reply.Keys, bytes.Compare) // etcd returns them in random order
