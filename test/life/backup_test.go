@@ -287,15 +287,16 @@ func (l *life) resetSecondSite() {
 func (l *life) renewBackup(former string) {
 	l.awaitBackup()
 	l.testIdentity()
-	l.deleteChainsBut(former, l.chain())
+	l.deleteBackupsBut(former, l.chain())
 }
 
-// deleteChainsBut deletes obsolete histories, which members never do.
-func (l *life) deleteChainsBut(keep ...string) {
-	chains, _ := filepath.Glob(l.path("backups", "*-chain*")) // the pattern is valid
-	for _, chain := range chains {
-		if !slices.Contains(keep, chain) {
-			l.must(os.RemoveAll(chain))
+// deleteBackupsBut deletes the chains and snapshots of former clusters, which members never do. A
+// restore would ask which backup is meant if one of them is not from an ancestor.
+func (l *life) deleteBackupsBut(keep ...string) {
+	backups, _ := filepath.Glob(l.path("backups", "cleat-*")) // the pattern is valid
+	for _, backup := range backups {
+		if !slices.Contains(keep, backup) {
+			l.must(os.RemoveAll(backup))
 		}
 	}
 }

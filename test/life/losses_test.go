@@ -53,7 +53,7 @@ func (l *life) forceTakeOver() {
 	for _, m := range l.members {
 		m.wipe()
 	}
-	l.deleteChainsBut()
+	l.deleteBackupsBut()
 	l.awaitOutageReported()
 	l.awaitLagReported()
 	l.rewind(func() int64 {
