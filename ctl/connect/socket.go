@@ -92,8 +92,8 @@ func failedStart(path string) string {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()
-	const properties = "--property=ActiveState,Result,ExecMainStatus,StatusText"
-	text, err := exec.CommandContext(ctx, "systemctl", "show", properties, "cleatd.service").Output()
+	text, err := exec.CommandContext(ctx, "systemctl", "show",
+		"--property=ActiveState,Result,ExecMainStatus,StatusText", "cleatd.service").Output()
 	_, reason, _ := strings.Cut(string(text), "StatusText=")
 	reason, _, _ = strings.Cut(reason, "\n")
 	if err != nil || !strings.Contains(string(text), "ActiveState=failed") {
