@@ -26,7 +26,7 @@ var disasterKinds = []*disasterKind{
 	{"second restore", 1, []shape{{1, 0}, {2, 0}}, (*aftermath).restoreTwice},
 	{"old images", 1, nil, (*aftermath).returnFromImages},
 	{"salvage", 2, []shape{{1, 0}, {2, 0}}, (*aftermath).salvage},
-	{"second site", 1, []shape{{1, 0}, {3, 0}}, (*aftermath).moveToSecondSite},
+	{"second site", 3, []shape{{1, 0}, {3, 0}}, (*aftermath).moveToSecondSite},
 }
 
 // disaster is one of a run.
