@@ -55,9 +55,12 @@ func TestOutage_AdvisesOnlyWhatCanWork(t *testing.T) {
 		"the root CA was rotated without this member": {func(s *admin.StatusResponse) {
 			s.Member(2).Unreached = "TLS handshake with member 2: x509: certificate signed by unknown authority"
 		}, "run cleatctl invite there, and its command here with --discard", true},
+		"the others have disk images from before a rotation": {func(s *admin.StatusResponse) {
+			s.Member(2).Unreached = "TLS handshake with member 2: x509: certificate signed by unknown authority"
+		}, "if those machines were reset to old disk images, this member has the newest data", true},
 		"a machine has another CA": {func(s *admin.StatusResponse) {
 			s.Member(2).Unreached = "TLS handshake with member 2: x509: certificate signed by unknown authority"
-		}, "if it shows no such cluster, and they are lost for good, use cleatctl recover on one (1)", true},
+		}, "if it shows another cluster or none, and they are lost for good, use cleatctl recover on one (1)", true},
 		"an election": {func(s *admin.StatusResponse) {
 			s.Member(2).Status = &admin.StatusResponse{Raft: new(admin.Raft)}
 		}, "three (3) is missing: wait for the election", false},
