@@ -32,6 +32,7 @@ type caRequest struct {
 type caResponse struct {
 	Chain     string   `json:"chain"`
 	Roots     string   `json:"roots"`
+	Cluster   string   `json:"cluster"`
 	Endpoints []string `json:"endpoints"`
 
 	Error  string        `json:"error"`

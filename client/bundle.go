@@ -39,6 +39,7 @@ type bundleInfo struct {
 	Endpoints []string  `json:"endpoints"`         // URLs of the client listeners
 	Fixed     bool      `json:"fixed,omitempty"`   // the user named the endpoints: renewals leave them
 	Members   []string  `json:"members,omitempty"` // URLs that the cluster has reported; none in older bundles
+	Cluster   string    `json:"cluster,omitempty"` // ID of the cluster that has issued the certificate; none in older bundles
 	Door      string    `json:"door"`              // host and port of the CA listener at the login
 	Serial    string    `json:"serial"`            // of the certificate that came at Issued
 	Issued    time.Time `json:"issued"`
@@ -133,7 +134,7 @@ func (b *Bundle) Endpoints() []string {
 }
 
 // SetEndpoints stores the members' client URLs as the cluster reports them now. A renewal
-// does that too. It changes nothing if the user has named the endpoints at the login.
+// and a refresh do that too. It changes nothing if the user has named the endpoints at the login.
 func (b *Bundle) SetEndpoints(reported []string) error {
 	b.writing.Lock()
 	defer b.writing.Unlock()

@@ -113,7 +113,7 @@ func (b *Bundle) save(a bundleInfo, got caResponse, key *ecdsa.PrivateKey, trust
 	if err != nil {
 		return fmt.Errorf("%w: the certificate in the response: %w", ErrCluster, err)
 	}
-	a.Serial, a.Issued = chain[0].SerialNumber.String(), time.Now().UTC()
+	a.Cluster, a.Serial, a.Issued = got.Cluster, chain[0].SerialNumber.String(), time.Now().UTC()
 	text, err := certificate.EncodeWithKey(key, chain...)
 	if err != nil {
 		return err

@@ -202,10 +202,13 @@ func (r *Renewer) record(b *Bundle, err error) {
 // refreshInterval is how often a bundle is refreshed between renewals.
 const refreshInterval = time.Hour
 
-// Refresh stores the current root certificates, so that a new root is trusted before the old one
-// is removed. If a member has a new address, it also calls Renew, which stores the addresses
-// before the last known machine is replaced. The error is ErrCluster if no member is trusted
-// any more, a [*Refused], or that of the network or the disk.
+// Refresh stores the current root certificates and the members' addresses. So a new root is
+// trusted before the old one is removed, and new machines are known before the last old one is
+// replaced. The error is ErrCluster if no member is trusted any more, a [*Refused], or that of the
+// network or the disk.
+//
+// The addresses count only if they are from the cluster that has issued the certificate. A restored
+// copy, or a member that was recovered by mistake, has the same CA but another cluster ID.
 func (b *Bundle) Refresh(ctx context.Context) error {
 	about, err := b.info()
 	if err != nil {
@@ -216,7 +219,7 @@ func (b *Bundle) Refresh(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	got, address, err := b.callMembers(ctx, about, "/cleat/v1/roots", nil)
+	got, _, err := b.callMembers(ctx, about, "/cleat/v1/roots", nil)
 	if err != nil {
 		return err
 	}
@@ -230,17 +233,10 @@ func (b *Bundle) Refresh(ctx context.Context) error {
 	if after := certificate.Encode(roots...); !bytes.Equal(after, before) {
 		err = b.replace(rootsFile, after)
 	}
-	if err != nil || !about.lacks(got.Endpoints, address) {
+	if err != nil || got.Cluster != about.Cluster {
 		return err
 	}
-	// The member that has responded may be cut off or superseded. One that renews has a quorum.
-	return b.Renew(ctx)
-}
-
-// lacks reports whether the member at address has reported an endpoint that the bundle should have.
-func (a bundleInfo) lacks(reported []string, address string) bool {
-	isNew := func(endpoint string) bool { return !slices.Contains(a.Endpoints, endpoint) }
-	return !a.Fixed && len(reported) > 0 && slices.ContainsFunc(reachableEndpoints(reported, address), isNew)
+	return b.SetEndpoints(got.Endpoints)
 }
 
 // refresh calls Refresh if that is due. While the certificate is not
@@ -249,14 +245,12 @@ func (r *Renewer) refresh(ctx context.Context, b *Bundle, report func(*Bundle, e
 	if time.Now().Before(r.refreshed[b.dir]) {
 		return
 	}
-	next, before := refreshInterval, b.Certificate()
+	next := refreshInterval
 	if err := b.Refresh(ctx); err != nil {
 		next = maxRetry
 		if errors.Is(err, ErrCluster) {
 			report(b, err)
 		}
-	} else if !b.Certificate().Equal(before) {
-		report(b, nil)
 	}
 	if r.refreshed == nil {
 		r.refreshed = map[string]time.Time{}

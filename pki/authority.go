@@ -226,6 +226,9 @@ func (a *Authority) issue(ctx context.Context, csr *x509.CertificateRequest, p P
 	return chain, nil
 }
 
+// ClusterID returns the ID of the cluster.
+func (a *Authority) ClusterID() uint64 { return a.config.ClusterID }
+
 // Bundle returns the roots that clients must trust, in PEM.
 func (a *Authority) Bundle() []byte { return bytes.Clone(a.ca().bundle) }
 

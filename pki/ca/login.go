@@ -13,6 +13,7 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/cleatd/cleat/internal/hexid"
 	"github.com/cleatd/cleat/internal/reason"
 	"github.com/cleatd/cleat/pki"
 	"github.com/cleatd/cleat/pki/audit"
@@ -20,9 +21,9 @@ import (
 
 // The login API for cleatctl, in JSON:
 //
-//	GET  /cleat/v1/roots  -> {roots}, and {endpoints} for a client with a certificate
-//	POST /cleat/v1/login  {token, csr, time} -> {chain, roots, endpoints}
-//	POST /cleat/v1/renew  {csr} -> {chain, roots, endpoints}; renews the client
+//	GET  /cleat/v1/roots  -> {roots}, and {cluster, endpoints} for a client with a certificate
+//	POST /cleat/v1/login  {token, csr, time} -> {chain, roots, cluster, endpoints}
+//	POST /cleat/v1/renew  {csr} -> {chain, roots, cluster, endpoints}; renews the client
 //	                      certificate of the TLS handshake
 //
 // csr is DER in base64; chain and roots are PEM. A new user does not know the roots:
@@ -49,6 +50,7 @@ type loginRequest struct {
 type loginResponse struct {
 	Chain     string   `json:"chain,omitempty"`
 	Roots     string   `json:"roots,omitempty"`
+	Cluster   string   `json:"cluster,omitempty"` // its ID
 	Endpoints []string `json:"endpoints,omitempty"`
 
 	Error  string        `json:"error,omitempty"`
@@ -79,10 +81,16 @@ func NewLogin(a *pki.Authority, endpoints func() []string, _ *slog.Logger) http.
 // needs a quorum, and the addresses give no access.
 func (l *login) roots(w http.ResponseWriter, r *http.Request) {
 	out := loginResponse{Roots: string(l.authority.Bundle())}
-	if l.endpoints != nil && clientCertificate(r) != nil {
-		out.Endpoints = l.endpoints()
+	if clientCertificate(r) != nil {
+		l.addMembers(&out)
 	}
 	writeLoginResponse(w, http.StatusOK, out)
+}
+
+func (l *login) addMembers(out *loginResponse) {
+	if l.endpoints != nil {
+		out.Cluster, out.Endpoints = hexid.Padded(l.authority.ClusterID()), l.endpoints()
+	}
 }
 
 func (l *login) handle(issue func(*http.Request, loginRequest) ([]*x509.Certificate, error)) http.HandlerFunc {
@@ -98,9 +106,7 @@ func (l *login) handle(issue func(*http.Request, loginRequest) ([]*x509.Certific
 			return
 		}
 		out := loginResponse{Chain: string(pki.EncodePEM(chain...)), Roots: string(l.authority.Bundle())}
-		if l.endpoints != nil {
-			out.Endpoints = l.endpoints()
-		}
+		l.addMembers(&out)
 		writeLoginResponse(w, http.StatusOK, out)
 	}
 }

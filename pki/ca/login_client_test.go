@@ -246,16 +246,14 @@ func TestClientRenewal_UsesAnotherMemberWhenOneIsDown(t *testing.T) {
 func TestClientRenewal_FollowsTheReplacementOfAllMachines(t *testing.T) {
 	c := startLogin(t)
 	b := c.in(t, pki.TokenRequest{Client: "alice"})
-	for _, replacement := range []string{"https://127.0.0.3:2379", "https://127.0.0.2:2379"} {
-		c.others = []string{replacement}
+	first := b.Certificate()
+	for _, c.others = range [][]string{{"https://127.0.0.3:2379"}, {}, {"https://127.0.0.2:2379"}} {
 		if err := b.Refresh(t.Context()); err != nil || !slices.Equal(b.Endpoints()[1:], c.others) {
-			t.Fatalf("the endpoints are %v: %v", b.Endpoints(), err)
+			t.Fatalf("with the other members %v, the endpoints are %v: %v", c.others, b.Endpoints(), err)
 		}
 	}
-	c.others = nil // as at a member that was recovered by mistake
-	renewed := b.Certificate()
-	if err := b.Refresh(t.Context()); err != nil || len(b.Endpoints()) != 2 || !b.Certificate().Equal(renewed) {
-		t.Fatalf("without a new address, the certificate or the endpoints %v have changed: %v", b.Endpoints(), err)
+	if !b.Certificate().Equal(first) {
+		t.Error("a refresh has renewed the certificate")
 	}
 	c.close(t)
 	c.open(t, strings.Replace(c.address, "127.0.0.1", "127.0.0.2", 1), func(h http.Handler) http.Handler { return h })
@@ -266,6 +264,25 @@ func TestClientRenewal_FollowsTheReplacementOfAllMachines(t *testing.T) {
 	c.served.Handler.ServeHTTP(stranger, httptest.NewRequest(http.MethodGet, rootsPath, nil))
 	if stranger.Code != http.StatusOK || strings.Contains(stranger.Body.String(), "127.0.0.2") {
 		t.Errorf("without a certificate: %d, %s", stranger.Code, stranger.Body)
+	}
+}
+
+// A restored copy of the cluster, or a member that was recovered by mistake, has the same CA.
+func TestClientRefresh_IgnoresTheAddressesOfAnotherCluster(t *testing.T) {
+	c := startLogin(t)
+	c.others = []string{"https://127.0.0.2:2379"}
+	b := c.in(t, pki.TokenRequest{Client: "alice"})
+	want := b.Endpoints()
+	c.close(t)
+	c.open(t, c.address, func(http.Handler) http.Handler {
+		return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			writeLoginResponse(w, http.StatusOK, loginResponse{
+				Roots: string(c.Bundle()), Cluster: "0000000000000008", Endpoints: []string{"https://127.0.0.3:2379"},
+			})
+		})
+	})
+	if err := b.Refresh(t.Context()); err != nil || !slices.Equal(b.Endpoints(), want) {
+		t.Errorf("the endpoints are %v, want %v: %v", b.Endpoints(), want, err)
 	}
 }
 

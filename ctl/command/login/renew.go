@@ -24,8 +24,8 @@ func renewCommand() *cli.Command {
 random point between 50 and 80 % of its lifetime. The new certificate has a new private
 key and the same name and lifetime, but expires with the CA at the latest. An expired
 certificate cannot be renewed; log in again. A context that is not due gets the current
-root certificates. It is renewed early if a member has a new address, because a renewal
-also stores the members' addresses.
+root certificates and the members' addresses. After a restore or a recovery, only a
+renewal updates the addresses.
 
 Applications on cleat's Go client load the new files without a restart. Most other
 clients read them only once: restart those before the old certificate expires.
@@ -96,15 +96,15 @@ func (r renewRun) once(names []string) error {
 			failed = append(failed, connect.ExplainContext(name, err))
 			continue
 		}
-		before := b.Certificate()
-		if r.c.Bool("force") || !time.Now().Before(b.RenewAt()) || time.Now().After(before.NotAfter) {
+		due := r.c.Bool("force") || !time.Now().Before(b.RenewAt()) || time.Now().After(b.Certificate().NotAfter)
+		if due {
 			connect.Dialer{Endpoints: b.Endpoints(), Files: b.Files(), Context: name}.Remember(r.c)
 			err = b.Renew(r.c.Context)
 		} else if refreshed := b.Refresh(r.c.Context); errors.Is(refreshed, client.ErrCluster) {
 			err = refreshed // other errors can wait until the certificate is due
 		}
 		if err == nil {
-			err = r.printResult(name, b, !b.Certificate().Equal(before))
+			err = r.printResult(name, b, due)
 		} else {
 			err = connect.ExplainRenewError(name, err)
 		}
