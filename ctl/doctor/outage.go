@@ -55,8 +55,8 @@ func outage(s *admin.StatusResponse) (_ Finding, lastResort string) {
 			"if no leader is elected, check that the members can connect to each other's peer listeners"
 	case secondCluster(s) == nil && slices.ContainsFunc(votersOf(s), hasUnknownCA):
 		f.Mend = fmt.Sprintf("a certificate there is from a CA that this member does not know: "+
-			"if those machines were reset to old disk images, this member has the newest data "+
-			"(\"Diverged data\" in docs/operate/recover.md); if they were not, and cleatctl status there shows "+
+			"if only those machines were reset to old disk images, this member has the newest data "+
+			"(\"Diverged data\" in docs/operate/recover.md); otherwise, if cleatctl status there shows "+
 			"cluster %x, that has removed this member and rotated its root CA, "+
 			"so run cleatctl invite there, and its command here with --discard", s.GetClusterId())
 		lastResort = "if it shows another cluster or none, and they are lost for good, " + lastResortOf(s)

@@ -57,7 +57,7 @@ func TestOutage_AdvisesOnlyWhatCanWork(t *testing.T) {
 		}, "run cleatctl invite there, and its command here with --discard", true},
 		"the others have disk images from before a rotation": {func(s *admin.StatusResponse) {
 			s.Member(2).Unreached = "TLS handshake with member 2: x509: certificate signed by unknown authority"
-		}, "if those machines were reset to old disk images, this member has the newest data", true},
+		}, "if only those machines were reset to old disk images, this member has the newest data", true},
 		"a machine has another CA": {func(s *admin.StatusResponse) {
 			s.Member(2).Unreached = "TLS handshake with member 2: x509: certificate signed by unknown authority"
 		}, "if it shows another cluster or none, and they are lost for good, use cleatctl recover on one (1)", true},
