@@ -139,8 +139,27 @@ func (b *Bundle) SetEndpoints(reported []string) error {
 	b.writing.Lock()
 	defer b.writing.Unlock()
 	about, err := b.info()
-	if err != nil || about.Fixed || len(reported) == 0 {
+	if err != nil {
 		return err
+	}
+	return b.storeEndpoints(about, reported)
+}
+
+// setEndpointsOf is SetEndpoints if that cluster has issued the bundle's current certificate.
+func (b *Bundle) setEndpointsOf(cluster string, reported []string) error {
+	b.writing.Lock()
+	defer b.writing.Unlock()
+	about, err := b.info()
+	if err != nil || about.Cluster != cluster {
+		return err
+	}
+	return b.storeEndpoints(about, reported)
+}
+
+// storeEndpoints needs the lock writing.
+func (b *Bundle) storeEndpoints(about bundleInfo, reported []string) error {
+	if about.Fixed || len(reported) == 0 {
+		return nil
 	}
 	endpoints := reachableEndpoints(reported, about.Door)
 	if slices.Equal(endpoints, about.Endpoints) {

@@ -76,7 +76,7 @@ func isMember(leaf *x509.Certificate) bool {
 
 // CheckServer refuses a server that poses as a member: its certificate has a member's
 // name or address, but is not a member's. The caller has verified the chain and the name.
-// The members are those of the last login or renewal.
+// The members are those that the cluster has last reported.
 //
 // An endpoint that the user chose or the login guessed may be a proxy with a member's name.
 // At such an endpoint CheckServer refuses only a certificate from ACME. The error is

@@ -233,10 +233,7 @@ func (b *Bundle) Refresh(ctx context.Context) error {
 	if after := certificate.Encode(roots...); !bytes.Equal(after, before) {
 		err = b.replace(rootsFile, after)
 	}
-	if err != nil || got.Cluster != about.Cluster {
-		return err
-	}
-	return b.SetEndpoints(got.Endpoints)
+	return errors.Join(err, b.setEndpointsOf(got.Cluster, got.Endpoints))
 }
 
 // refresh calls Refresh if that is due. While the certificate is not

@@ -21,7 +21,7 @@ import (
 
 // The login API for cleatctl, in JSON:
 //
-//	GET  /cleat/v1/roots  -> {roots}, and {cluster, endpoints} for a client with a certificate
+//	GET  /cleat/v1/roots  -> {roots}, and {cluster, endpoints} for a valid client certificate
 //	POST /cleat/v1/login  {token, csr, time} -> {chain, roots, cluster, endpoints}
 //	POST /cleat/v1/renew  {csr} -> {chain, roots, cluster, endpoints}; renews the client
 //	                      certificate of the TLS handshake
@@ -39,6 +39,9 @@ const (
 	renewPath = LoginPrefix + "/renew"
 
 	maxLoginBytes = 64 << 10
+
+	// quorumTimeout leaves a client time to get the roots from a member without a quorum.
+	quorumTimeout = 2 * time.Second
 )
 
 type loginRequest struct {
@@ -77,12 +80,16 @@ func NewLogin(a *pki.Authority, endpoints func() []string, _ *slog.Logger) http.
 	return http.MaxBytesHandler(mux, maxLoginBytes)
 }
 
-// roots relies on the handshake for its check of the client's certificate, because the ledger
-// needs a quorum, and the addresses give no access.
+// roots needs no quorum for the roots. It does for the addresses, which a member that is cut off or
+// behind could have wrong: the check of the certificate is a linearizable read.
 func (l *login) roots(w http.ResponseWriter, r *http.Request) {
 	out := loginResponse{Roots: string(l.authority.Bundle())}
-	if clientCertificate(r) != nil {
-		l.addMembers(&out)
+	if held := clientCertificate(r); held != nil {
+		ctx, cancel := context.WithTimeout(r.Context(), quorumTimeout)
+		defer cancel()
+		if _, err := l.authority.VerifyIssued(ctx, held); err == nil {
+			l.addMembers(&out)
+		}
 	}
 	writeLoginResponse(w, http.StatusOK, out)
 }

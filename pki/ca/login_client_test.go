@@ -255,6 +255,12 @@ func TestClientRenewal_FollowsTheReplacementOfAllMachines(t *testing.T) {
 	if !b.Certificate().Equal(first) {
 		t.Error("a refresh has renewed the certificate")
 	}
+	c.others = nil
+	c.ledger.broken.Store(true)
+	if err := b.Refresh(t.Context()); err != nil || len(b.Endpoints()) != 2 {
+		t.Fatalf("after a refresh at a member without a quorum, the endpoints are %v: %v", b.Endpoints(), err)
+	}
+	c.ledger.broken.Store(false)
 	c.close(t)
 	c.open(t, strings.Replace(c.address, "127.0.0.1", "127.0.0.2", 1), func(h http.Handler) http.Handler { return h })
 	if err := b.Renew(t.Context()); err != nil {

@@ -258,6 +258,7 @@ func (l *life) restore(chain string, promised int64, args ...string) int64 {
 	} else {
 		l.resetSecondSite()
 	}
+	l.renewLogin()
 	l.renewBackup(chain)
 	return restored
 }

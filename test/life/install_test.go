@@ -173,6 +173,11 @@ func (l *life) reconnectClients() {
 	l.run("app", l.cleatctl(), "renew", "--all")
 }
 
+// renewLogin lets the application's login follow the addresses of a cluster with a new ID.
+func (l *life) renewLogin() {
+	l.run("app", l.cleatctl(), "renew", "--all", "--force")
+}
+
 func (l *life) testIdentity() {
 	l.members[0].ctl("backup", "verify", "--identity", l.path("identity.txt"))
 }

@@ -33,6 +33,7 @@ func (l *life) recoverSurvivor() {
 	third.join(survivor)
 	l.kubernetes.awaitLoss(lost.configMap)
 	l.resetSecondSite()
+	l.renewLogin()
 	l.renewBackup(chain)
 }
 
