@@ -37,7 +37,7 @@ run_part() {
 		;;
 	compat)
 		go_test ./test/compat -every-listener
-		go_test ./test/compat -v -run Random -ops 1000000
+		go_test ./test/compat -v -timeout 2h -run Random -ops 1000000
 		;;
 	daemon)
 		go_test -v ./daemon/api -run StopsReading -events 1000000
